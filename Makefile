@@ -18,7 +18,7 @@ COMPILE := MALLOC_CONF=thp:always $(CARGO) build $(LOCKED)
 EDITS := $(wildcard $(TARGET)/debug/incremental/*)$(shell git diff --name-only HEAD -- '*.rs' 2>/dev/null)
 export CARGO_PROFILE_DEV_INCREMENTAL ?= $(if $(EDITS),true,false)
 MACHINES := --features skein-tests/machines
-PROGRAMS := -p skein-master -p skein-agent -p skein-volumes -p skein-cli
+PROGRAMS := -p skein-master -p skein-agent -p skein-volumes -p skein-storage -p skein-cli
 # Extra arguments: make check ARGS=rollout, make bench ARGS='writes'.
 ARGS ?=
 
@@ -125,6 +125,7 @@ test-all-simulator: build-checked ## Run 2,000 seeds of the simulator
 	seq 0 500 1500 | xargs -n 1 -P "$$(nproc)" $(TARGET)/checked/simulator --count 500
 	$(TARGET)/checked/simulator 0 --count 100 --workload unattended
 	$(TARGET)/checked/simulator 0 --count 300 --workload forecast
+	$(TARGET)/checked/simulator 0 --count 2000 --workload replicated
 
 test-all-system: setup build-checked ## Run `make test-system` with its slow repetitions, on optimized binaries
 	$(SLOW_TESTS) -E 'not test(::slow)' $(ARGS)

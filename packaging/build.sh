@@ -18,7 +18,7 @@
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 root="$(dirname "$here")"
-crates=(skein-cli skein-master skein-agent skein-volumes)
+crates=(skein-cli skein-master skein-agent skein-volumes skein-storage)
 max_glibc="${MAX_GLIBC:-2.34}"
 
 die() { printf 'packaging: error: %s\n' "$*" >&2; exit 1; }
@@ -62,7 +62,7 @@ kind="$1" binaries="$(realpath "$2")" output="$(mkdir -p "$3" && realpath "$3")"
 
 # The oldest glibc that has all symbols of the binaries.
 glibc=0
-for program in skein skein-master skein-agent skein-volumes; do
+for program in skein skein-master skein-agent skein-volumes skein-storage; do
     [ -x "$binaries/$program" ] || die "no $program in $binaries: run \`make release\` first"
     # A static glibc still loads the host's NSS modules, and crashes if they belong to another version.
     needed="$(readelf --version-info "$binaries/$program" | grep -oP 'Name: GLIBC_\K[0-9.]+' | sort -V | tail -n 1)" \
@@ -84,16 +84,16 @@ fill() {
     local prefix="$1" program
     mkdir -p "$prefix"/{bin,lib/systemd/system,lib/sysusers.d} \
         "$prefix"/share/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d,doc/skein}
-    for program in skein skein-master skein-agent skein-volumes; do
+    for program in skein skein-master skein-agent skein-volumes skein-storage; do
         strip --strip-unneeded -o "$prefix/bin/$program" "$binaries/$program"
         chmod 755 "$prefix/bin/$program"
     done
     for program in skein skein-master skein-agent; do
         "$binaries/$program" manual "$prefix/share/man/man1"
     done
-    install -m 644 "$here/skein-volumes.1" "$prefix/share/man/man1/"
+    install -m 644 "$here"/skein-{volumes,storage}.1 "$prefix/share/man/man1/"
     gzip -9n "$prefix"/share/man/man1/*
-    install -m 644 "$here"/skein*.{service,socket,slice,timer} "$prefix/lib/systemd/system/"
+    install -m 644 "$here"/skein*.{service,socket,slice,timer,path} "$prefix/lib/systemd/system/"
     install -D -m 755 -t "$prefix/share/skein/providers" "$here"/providers/*
     install -m 644 "$here/sysusers.conf" "$prefix/lib/sysusers.d/skein.conf"
     "$binaries/skein" completions bash >"$prefix/share/bash-completion/completions/skein"

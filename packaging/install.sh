@@ -13,7 +13,7 @@ umask 022
 here="$(cd "$(dirname "$0")" && pwd)"
 prefix="${PREFIX:-/usr/local}"
 root="${DESTDIR:-}"
-programs="skein skein-master skein-agent skein-volumes"
+programs="skein skein-master skein-agent skein-volumes skein-storage"
 units="skein-master.service skein-network.service skein-agent.service"
 
 die() { echo "install.sh: $*" >&2; exit 1; }
@@ -60,7 +60,7 @@ for program in $programs; do mv -f "$root$prefix/bin/$program.new" "$root$prefix
         -perm -100 -exec install -D -g "$group" -m 755 -t "$root$prefix/$folder" {} + \
         -o -exec install -D -g "$group" -m 644 -t "$root$prefix/$folder" {} + \)
 done
-for unit in $units skein-probe@.service; do
+for unit in $units skein-probe@.service skein-storage.service skein-storage-check@.service; do
     sed -i "s|/usr/bin/|$prefix/bin/|; s|/usr/share/|$prefix/share/|" "$root$prefix/lib/systemd/system/$unit"
 done
 for file in master.toml agent.toml; do
@@ -76,7 +76,7 @@ if command -v systemd-sysusers >/dev/null; then
 fi
 if has_systemd; then
     systemctl daemon-reload
-    for unit in $units; do systemctl try-restart "$unit"; done
+    for unit in $units skein-storage.service; do systemctl try-restart "$unit"; done
 fi
 echo "Installed: $programs in $prefix/bin, settings in /etc/skein."
 is_member=

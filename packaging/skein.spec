@@ -56,7 +56,7 @@ if [ -d /run/systemd/system ]; then
     systemctl daemon-reload || true
     if [ "$1" -gt 1 ]; then
         # In this order, because masters support older agents. Containers keep running.
-        for unit in skein-master skein-network skein-agent; do systemctl try-restart "$unit.service" || true; done
+        for unit in skein-master skein-network skein-storage skein-agent; do systemctl try-restart "$unit.service" || true; done
     fi
 fi
 if [ "$1" = 1 ] && { [ -e /var/lib/skein/master/identity ] || [ -e /var/lib/skein/agent/identity ]; }; then

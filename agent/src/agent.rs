@@ -54,6 +54,7 @@ use crate::{
     log_archive::LogArchive,
     machine::{Machine, MachineConfig, MachineParts, SavedMachine},
     metrics,
+    mirrors::{AssignedMirrors, MirrorRelay},
     network::{
         names::{NameDirectory, NameServer, NamesConfig},
         node_checks::NodeChecks,
@@ -380,6 +381,7 @@ fn spawn_components(
         balancer,
         network,
         machine: None,
+        mirrors: spawn_mirror_relay(&config, node, &connection, tasks),
         routing: RoutingDecoder::default(),
         revision,
     };
@@ -395,6 +397,24 @@ fn spawn_components(
     }
     tracker.close();
     AgentHandle { fence, stop, tracker, worker: handle, connection: connected, refusal, machine }
+}
+
+fn spawn_mirror_relay(
+    config: &AgentConfig,
+    node: NodeId,
+    connection: &watch::Sender<LeaderSessionStatus>,
+    (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
+) -> watch::Sender<AssignedMirrors> {
+    let (sender, assigned) = watch::channel(AssignedMirrors::new());
+    // Only the machine's own agent may take the helper's socket.
+    if config.machine.is_some() {
+        let relay =
+            MirrorRelay { node, leader: connection.subscribe(), channel: tokio::sync::Mutex::default() };
+        tracker.spawn(
+            stop.clone().run_until_cancelled_owned(relay.run(assigned)).instrument(span.clone()).boxed(),
+        );
+    }
+    sender
 }
 
 fn spawn_log_archive(

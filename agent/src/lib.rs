@@ -15,6 +15,7 @@ mod legacy;
 mod log_archive;
 pub mod machine;
 pub mod metrics;
+mod mirrors;
 pub mod network;
 mod project_files;
 pub mod runtime;

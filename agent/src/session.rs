@@ -241,6 +241,7 @@ impl Session {
             runs_volume_tasks: true,
             extended_volume_tasks: true,
             moves_volumes: true,
+            replicates_volumes: true,
             surveys_storage: true,
             serves_logs: true,
         }

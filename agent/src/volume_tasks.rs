@@ -19,12 +19,13 @@ mod pause;
 mod process;
 mod queue;
 mod relay;
+mod replicated_volumes;
 mod restore;
 mod staging;
 mod survey;
 mod volumes;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use skein_common::{NodeId, Timestamp, cluster::VolumeBackupConfig};
@@ -109,10 +110,12 @@ impl TaskFailure {
     }
 }
 
-/// The state that all volume tasks share, and the homes that came with one task.
+/// The state that all volume tasks share, and the paths that came with one task.
 #[derive(Clone)]
 struct VolumeTaskContext {
     homes: Vec<v1::HomeVolume>,
+    /// See [`v1::VolumeTask::replicated_paths`].
+    replicated_paths: HashMap<String, String>,
     runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     id: NodeId,
@@ -147,6 +150,7 @@ impl VolumeTaskServer {
             program,
             data_dir,
             homes: Vec::new(),
+            replicated_paths: HashMap::new(),
             queues: Arc::new(TaskQueues::new()),
             paused: Arc::new(paused),
             has_recovered_copies,
@@ -266,9 +270,9 @@ async fn perform(
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
     const UNKNOWN: &str = "the master requested a task that this agent does not support: upgrade the agent";
-    let v1::VolumeTask { repository, task, homes } = task;
+    let v1::VolumeTask { repository, task, homes, replicated_paths } = task;
     let homes = home_volumes::resolve(homes).await?;
-    let node = &Arc::new(VolumeTaskContext { homes, ..VolumeTaskContext::clone(node) });
+    let node = &Arc::new(VolumeTaskContext { homes, replicated_paths, ..VolumeTaskContext::clone(node) });
     let task = task.ok_or_else(|| UNKNOWN.to_owned())?;
     let repository = match repository {
         Some(repository) => process::repository(repository, relay)?,
@@ -319,7 +323,7 @@ async fn perform(
             volumes::remove(node, &name, adopted).await?;
             return Ok(v1::VolumeTaskResult::default());
         }
-        Task::Survey(task) => return Ok(survey::survey(node, task.queries).await?),
+        Task::Survey(task) => return Ok(survey::survey(node, task).await?),
         Task::ListBackups(v1::ListVolumeBackups { service, slot }) => {
             RepositoryOperation::List { service: Some(service).filter(|name| !name.is_empty()), slot }
         }

@@ -110,6 +110,13 @@ impl AgentService for ScriptedMaster {
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 
+    async fn arbitrate_mirror(
+        &self,
+        _: Request<v1::ArbitrateMirrorRequest>,
+    ) -> Result<Response<v1::ArbitrateMirrorResponse>, Status> {
+        Err(Status::unimplemented("not here"))
+    }
+
     type ServeImageTasksStream = Streaming<v1::ServeImageTasksResponse>;
 
     async fn serve_image_tasks(

@@ -289,7 +289,13 @@ impl<'a> GoalTracker<'a> {
                         self.instances.values().filter(|i| i.node_id == *id).collect();
                     let node = app.api.node(id).await?;
                     let mut standing = of_drained(name, &on_node, node.instances, &node.local_volumes);
-                    if let Some(why) = unplaced(app, &on_node).await? {
+                    let replicated = node.local_volumes.iter().find(|one| !one.handover.is_empty());
+                    if let Some(volume) = replicated.filter(|_| standing.stuck.is_none()) {
+                        standing = GoalStatus::new(
+                            format!("{name} draining; {}: {}", volume.name, volume.handover),
+                            false,
+                        );
+                    } else if let Some(why) = unplaced(app, &on_node).await? {
                         standing.text = format!("{}; {why}", standing.text);
                     }
                     standing

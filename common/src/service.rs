@@ -58,7 +58,7 @@ pub use self::balance::{
 };
 pub use self::command_run::{COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides};
 pub use self::container_options::{ContainerOptions, DEFAULT_CPU_SHARES, ProjectMembership};
-pub use self::data::{ANONYMOUS_RETENTION, DataPolicy, sources_overlap};
+pub use self::data::{ANONYMOUS_RETENTION, DataPolicy, VolumeReplication, sources_overlap};
 pub use self::depends_on::{Dependency, DependencyCondition};
 pub use self::home::HomeTie;
 pub use self::host_access::{HostAccess, HostDevice};

@@ -6,6 +6,7 @@
 mod agent_task;
 mod driver;
 mod locations;
+pub mod mirrors;
 mod moves;
 mod relay;
 mod removals;
@@ -182,7 +183,12 @@ impl LeaderVolumes {
             return Err(VolumeError::InUse { volume, node: state.node_name(node), replica });
         }
         let adopted = self.adopted(node).contains(&volume);
-        self.query(node, Task::RemoveVolume(v1::RemoveNodeVolume { name: volume.clone(), adopted })).await?;
+        // A device that cannot be set up has nothing to delete, and its node could not confirm that.
+        let mut blank = state.volumes().mirrors().filter(|one| one.is_blank() && one.record.primary == node);
+        if !blank.any(|one| one.definition.directories().any(|(shown, _)| shown == volume)) {
+            self.query(node, Task::RemoveVolume(v1::RemoveNodeVolume { name: volume.clone(), adopted }))
+                .await?;
+        }
         let mut former = state.volumes().former_copies_on(node);
         former.retain(|(.., volumes)| volumes.contains(&volume));
         if !former.is_empty() {

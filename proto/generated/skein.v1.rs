@@ -4525,6 +4525,9 @@ pub struct LocalVolume {
     /// The instance is desired but not running, and can run only on this node.
     #[prost(bool, tag = "3")]
     pub is_awaited: bool,
+    /// For a replicated volume, whether a drain could hand it over to its standby now, as a phrase.
+    #[prost(string, tag = "4")]
+    pub handover: ::prost::alloc::string::String,
 }
 /// The machine's properties, as reported by the agent.
 #[derive(Debug)]
@@ -6611,6 +6614,12 @@ pub struct VolumeTask {
     /// The paths of projects that take the place of volumes on this node.
     #[prost(message, repeated, tag = "20")]
     pub homes: ::prost::alloc::vec::Vec<HomeVolume>,
+    /// The directories of the replicated volumes whose primary is the node, by their names. They hide the engine's volumes.
+    #[prost(map = "string, string", tag = "30")]
+    pub replicated_paths: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     #[prost(
         oneof = "volume_task::Task",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
@@ -6913,6 +6922,21 @@ pub struct SurveyNodeStorage {
     /// What to look for.
     #[prost(message, repeated, tag = "1")]
     pub queries: ::prost::alloc::vec::Vec<StorageQuery>,
+    /// Check whether the node can hold replicated volumes.
+    #[prost(bool, tag = "2")]
+    pub checks_replication: bool,
+}
+/// Whether a node can hold replicated volumes.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ReplicationSupport {
+    /// A missing requirement and its remedy. Empty if there is none.
+    #[prost(string, tag = "1")]
+    pub problem: ::prost::alloc::string::String,
+    /// The free space for copies.
+    #[prost(uint64, tag = "2")]
+    pub free_mib: u64,
 }
 /// A volume or a host path that a service mounts.
 #[derive(Debug)]
@@ -7049,6 +7073,9 @@ pub struct VolumeTaskResult {
     /// The results of SurveyNodeStorage.
     #[prost(message, repeated, tag = "4")]
     pub storage: ::prost::alloc::vec::Vec<FoundStorage>,
+    /// The result of SurveyNodeStorage.checks_replication.
+    #[prost(message, optional, tag = "5")]
+    pub replication: ::core::option::Option<ReplicationSupport>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7446,7 +7473,7 @@ pub struct SizingPolicy {
 }
 /// Which mounts do not bind a replica to its node, and how long the others do.
 #[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DataPolicy {
     /// Paths in the container whose mounts have the same content on every node.
@@ -7459,6 +7486,24 @@ pub struct DataPolicy {
     /// Default: 45 s.
     #[prost(message, optional, tag = "3")]
     pub failover_after: ::core::option::Option<::prost_types::Duration>,
+    /// By the name of a volume that the service mounts. A volume without an entry stays as it is.
+    #[prost(map = "string, message", tag = "4")]
+    pub replication: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        VolumeReplication,
+    >,
+}
+/// Requests two synchronous copies of a volume, on different nodes. This is a preview.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct VolumeReplication {
+    /// If false, a replicated volume is converted to an ordinary one.
+    #[prost(bool, tag = "1")]
+    pub replicated: bool,
+    /// The space to reserve on each node, at most 4 TiB. Required if `replicated` is set. It can grow, but not shrink.
+    #[prost(uint64, tag = "2")]
+    pub size_bytes: u64,
 }
 /// How a service's volumes are backed up. Each replica has its own backups.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -14213,6 +14258,9 @@ pub struct Hello {
     /// Whether the agent supports SendVolumes and ReceiveVolumes.
     #[prost(bool, tag = "16")]
     pub moves_volumes: bool,
+    /// Whether the agent supports HeartbeatAnswer.mirrors and VolumeTask.replicated_paths.
+    #[prost(bool, tag = "17")]
+    pub replicates_volumes: bool,
     /// The oldest protocol version that the agent supports.
     #[prost(uint32, tag = "12")]
     pub oldest_protocol: u32,
@@ -14564,6 +14612,31 @@ pub struct HeartbeatAnswer {
     /// The revision of the leader's state.
     #[prost(uint64, tag = "90")]
     pub revision: u64,
+    /// The DRBD minor of each device of which the node may have a copy, by the device's name.
+    #[prost(map = "string, uint32", tag = "91")]
+    pub mirrors: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ArbitrateMirrorRequest {
+    /// ID of the calling node.
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// The name of the device.
+    #[prost(string, tag = "2")]
+    pub mirror: ::prost::alloc::string::String,
+    /// JSON, as the crate skein-storage-protocol defines it.
+    #[prost(string, tag = "3")]
+    pub request: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ArbitrateMirrorResponse {
+    /// JSON, as the crate skein-storage-protocol defines it.
+    #[prost(string, tag = "1")]
+    pub response: ::prost::alloc::string::String,
 }
 /// Status updates for a set of instances.
 #[derive(Debug)]
@@ -15364,6 +15437,16 @@ pub mod agent_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AgentService/FetchImage", request.into_request()).await
         }
+        /// Relays a request of the node's storage helper about a replicated volume.
+        pub async fn arbitrate_mirror(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ArbitrateMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ArbitrateMirrorResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AgentService/ArbitrateMirror", request.into_request()).await
+        }
         /// Runs a task on the node's volumes. The agent opens this stream on a separate connection to the master that sent
         /// StartVolumeTask on the session. The agent sends stream_id first, and the master responds with the task. If either
         /// side closes the stream before `result` or `error`, the task is canceled.
@@ -15503,6 +15586,14 @@ pub mod agent_service_server {
             request: tonic::Request<super::FetchImageRequest>,
         ) -> std::result::Result<
             tonic::Response<super::FetchImageResponse>,
+            tonic::Status,
+        >;
+        /// Relays a request of the node's storage helper about a replicated volume.
+        async fn arbitrate_mirror(
+            &self,
+            request: tonic::Request<super::ArbitrateMirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ArbitrateMirrorResponse>,
             tonic::Status,
         >;
         /// Server streaming response type for the ServeVolumeTask method.
@@ -15898,6 +15989,9 @@ pub mod agent_service_server {
                 }
                 "/skein.v1.AgentService/FetchImage" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::fetch_image(it, req)))
+                }
+                "/skein.v1.AgentService/ArbitrateMirror" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::arbitrate_mirror(it, req)))
                 }
                 "/skein.v1.AgentService/ServeVolumeTask" => {
                     #[allow(non_camel_case_types)]
@@ -25804,6 +25898,59 @@ pub struct Volume {
     /// It is a stale copy, because its replicas have moved. A path at a home can have the same name and node.
     #[prost(bool, tag = "14")]
     pub left_behind: bool,
+    /// Set if the volume is replicated, or is being converted.
+    #[prost(message, optional, tag = "15")]
+    pub replication: ::core::option::Option<ReplicationStatus>,
+}
+/// The state of the two copies. All replicated volumes of a stack share it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicationStatus {
+    /// Name of the node that mounts the volume.
+    #[prost(string, tag = "1")]
+    pub primary: ::prost::alloc::string::String,
+    /// Name of the node with the second copy.
+    #[prost(string, tag = "2")]
+    pub standby: ::prost::alloc::string::String,
+    /// Whether the standby could take over.
+    #[prost(enumeration = "ReplicationState", tag = "3")]
+    pub state: i32,
+    /// The state as a phrase, such as "in sync on n2".
+    #[prost(string, tag = "4")]
+    pub summary: ::prost::alloc::string::String,
+    /// What the user has to do. Empty if waiting is enough.
+    #[prost(string, tag = "5")]
+    pub problem: ::prost::alloc::string::String,
+    /// The progress of REPLICATION_STATE_RESYNCING, in steps of 5.
+    #[prost(uint32, tag = "6")]
+    pub progress_percent: u32,
+    /// The space that is reserved on each node.
+    #[prost(uint64, tag = "7")]
+    pub size_bytes: u64,
+    /// Unset while the volume is not mounted.
+    #[prost(uint32, optional, tag = "8")]
+    pub used_percent: ::core::option::Option<u32>,
+    /// The data is being copied from or to an ordinary volume.
+    #[prost(bool, tag = "9")]
+    pub converting: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct PromoteVolumeRequest {
+    /// Name of the volume. Required.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Confirms that the writes which the remaining copy lacks are lost. Required.
+    #[prost(bool, tag = "2")]
+    pub accept_data_loss: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct PromoteVolumeResponse {
+    /// Name of the node that is now the primary.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
 }
 /// Why data is not protected.
 #[derive(Debug)]
@@ -25827,6 +25974,9 @@ pub struct RemoveVolumeRequest {
     /// Name of the volume. Required.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    /// Required for a replicated volume, whose copies on both nodes are deleted.
+    #[prost(bool, tag = "3")]
+    pub all_copies: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -26007,6 +26157,9 @@ pub struct SurveyStorageRequest {
     /// The IDs of the nodes to query.
     #[prost(string, repeated, tag = "2")]
     pub node_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Also check whether the nodes can hold replicated volumes.
+    #[prost(bool, tag = "3")]
+    pub checks_replication: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -26030,6 +26183,9 @@ pub struct NodeStorage {
     /// The agent is older than version 0.5, and reports nothing.
     #[prost(bool, tag = "3")]
     pub unsupported: bool,
+    /// The result of SurveyStorageRequest.checks_replication.
+    #[prost(message, optional, tag = "4")]
+    pub replication: ::core::option::Option<ReplicationSupport>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -26261,6 +26417,51 @@ pub mod verify_volume_backups_response {
         SampledBackups(u32),
     }
 }
+/// How many current copies a replicated volume has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ReplicationState {
+    /// Not set.
+    Unspecified = 0,
+    /// Both copies have every acknowledged write.
+    InSync = 1,
+    /// The standby is being copied or compared.
+    Resyncing = 2,
+    /// Only the primary has every write.
+    SingleCopy = 3,
+    /// Writes are waiting for the standby or the masters.
+    Frozen = 4,
+    /// No node has mounted the volume.
+    Unavailable = 5,
+}
+impl ReplicationState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REPLICATION_STATE_UNSPECIFIED",
+            Self::InSync => "REPLICATION_STATE_IN_SYNC",
+            Self::Resyncing => "REPLICATION_STATE_RESYNCING",
+            Self::SingleCopy => "REPLICATION_STATE_SINGLE_COPY",
+            Self::Frozen => "REPLICATION_STATE_FROZEN",
+            Self::Unavailable => "REPLICATION_STATE_UNAVAILABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPLICATION_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "REPLICATION_STATE_IN_SYNC" => Some(Self::InSync),
+            "REPLICATION_STATE_RESYNCING" => Some(Self::Resyncing),
+            "REPLICATION_STATE_SINGLE_COPY" => Some(Self::SingleCopy),
+            "REPLICATION_STATE_FROZEN" => Some(Self::Frozen),
+            "REPLICATION_STATE_UNAVAILABLE" => Some(Self::Unavailable),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 pub mod volume_service_client {
     #![allow(
@@ -26417,6 +26618,17 @@ pub mod volume_service_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.v1.VolumeService", "MoveVolumes"));
             self.inner.server_streaming(req, path, codec).await
+        }
+        /// Makes a replicated volume available while one of its nodes is lost, and the masters cannot tell that the other has
+        /// every write. Fails with FAILED_PRECONDITION if the volume is mounted, or if no node that is up has a complete copy.
+        pub async fn promote_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PromoteVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteVolumeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/PromoteVolume", request.into_request()).await
         }
         /// Reports which nodes have these volumes and host paths, and who can write to them. The masters do this before a
         /// service starts to use them.
@@ -26647,6 +26859,15 @@ pub mod volume_service_server {
             request: tonic::Request<super::MoveVolumesRequest>,
         ) -> std::result::Result<
             tonic::Response<Self::MoveVolumesStream>,
+            tonic::Status,
+        >;
+        /// Makes a replicated volume available while one of its nodes is lost, and the masters cannot tell that the other has
+        /// every write. Fails with FAILED_PRECONDITION if the volume is mounted, or if no node that is up has a complete copy.
+        async fn promote_volume(
+            &self,
+            request: tonic::Request<super::PromoteVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteVolumeResponse>,
             tonic::Status,
         >;
         /// Reports which nodes have these volumes and host paths, and who can write to them. The masters do this before a
@@ -26953,6 +27174,9 @@ pub mod volume_service_server {
                         Ok(res)
                     };
                     Box::pin(fut)
+                }
+                "/skein.v1.VolumeService/PromoteVolume" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::promote_volume(it, req)))
                 }
                 "/skein.v1.VolumeService/SurveyStorage" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::survey_storage(it, req)))

@@ -478,6 +478,7 @@ prop_compose! {
                 shared: ["/media".to_owned()].into(),
                 disposable: ["/cache".to_owned()].into(),
                 failover_after: Some(Duration::from_secs(u64::from(replicas % 3))),
+                replication: [("data".to_owned(), skein_common::service::VolumeReplication { replicated: true, size_bytes: 1 << 30 })].into(),
             })),
             monitoring_interval: replicas.map(|replicas| Duration::from_secs(1 + u64::from(replicas % 30))),
             backup: replicas.filter(|replicas| *replicas > 0).map(|_| Box::new(backup())),
@@ -722,6 +723,7 @@ fn hello_is_compatible_with_the_first_release() {
         extended_volume_tasks: true,
         surveys_storage: true,
         moves_volumes: true,
+        replicates_volumes: true,
         serves_logs: true,
     };
     let wire = v1::Hello::from(&hello);

@@ -50,7 +50,7 @@ for release in bookworm:6.1 trixie:6.12; do
     find tools -type f -name busybox -path '*/bin/*' -exec cp {} "$tree/bin" \;
     find tools -type f -executable \( -name drbdsetup -o -name drbdsetup-84 -o -name drbdmeta -o -name wg \) \
         -exec cp {} "$tree/usr/sbin" \;
-    for tool in mke2fs chattr losetup; do cp "$(command -v "$tool")" "$tree/usr/sbin"; done
+    for tool in mke2fs resize2fs chattr losetup; do cp "$(command -v "$tool")" "$tree/usr/sbin"; done
     cp /etc/mke2fs.conf "$tree/etc"
     # Rust's binaries also need libgcc, which apt-get links.
     ldd "$tree"/usr/sbin/* "$(command -v apt-get)" | grep -oE '\s/\S+' | sort -u | xargs cp -L --parents -t "$tree"

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use skein_agent_core::storage::foreign_writers::ForeignContainer;
-use skein_common::Timestamp;
+use skein_common::{Timestamp, service::Mount};
 
-use super::{ContainerIdentity, Owner, RuntimeError};
+use super::{ContainerConfig, ContainerIdentity, Owner, RuntimeError};
 
 /// A named volume, regardless of who created it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +77,11 @@ pub trait VolumeRuntime: Send + Sync + 'static {
         _user: &ContainerIdentity,
     ) -> Result<PathBuf, RuntimeError> {
         self.create_volume(owner, name, None).await
+    }
+
+    /// Gives the empty source of a bind mount the image's files at its target, as if it were a new volume.
+    async fn fill_directory(&self, _config: &ContainerConfig, _mount: &Mount) -> Result<(), RuntimeError> {
+        Ok(())
     }
 
     /// Removes a volume and its content. Fails if a container uses the volume. A missing volume is not an error.

@@ -39,6 +39,7 @@ use crate::{
     credentials::CredentialsError,
     images::tasks::ImageTaskServer,
     machine::Machine,
+    mirrors::AssignedMirrors,
     network::node_checks::NodeChecks,
     usage::UsageReport,
     volume_tasks::VolumeTaskServer,
@@ -135,6 +136,7 @@ pub(crate) struct SessionComponents {
     /// `None` = this agent does not support routed networks.
     pub(crate) network: Option<NetworkHandle>,
     pub(crate) machine: Option<Arc<Machine>>,
+    pub(crate) mirrors: watch::Sender<AssignedMirrors>,
     pub(crate) routing: RoutingDecoder,
     pub(crate) revision: SeenRevision,
 }
@@ -498,6 +500,9 @@ impl SessionLoop<'_> {
                 self.machine.receive(&answer, &self.parts.worker).await?;
                 self.parts.checks.request_probes(answer.probes);
                 self.parts.checks.machines.set(answer.watch);
+                if !answer.mirrors.is_empty() {
+                    self.parts.mirrors.send_replace(answer.mirrors);
+                }
                 Ok(())
             }
             Message::Set(part) => match self.sets.take(part) {

@@ -22,7 +22,7 @@ use super::{
     container_command::ConsistencyCommand,
     home_volumes, pause,
     process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
-    staging, survey,
+    replicated_volumes, staging, survey,
     volumes::list_all,
 };
 use crate::{runtime::VolumeView, worker::disk_guard};
@@ -240,7 +240,10 @@ pub(super) async fn source_directories(
             disk_guard::check_path(data_dir, Path::new(&home.path)).await?;
         }
     }
-    let known = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
+    for (name, path) in node.replicated_paths.iter().filter(|(name, _)| names.contains(name)) {
+        replicated_volumes::create(name, path.as_ref()).await?;
+    }
+    let known = list_all(node).await?;
     let find = |name: &String| {
         if let Some(home) = node.home(name) {
             return Ok(VolumeDirectory { name: name.clone(), folder: home_volumes::content(home)? });

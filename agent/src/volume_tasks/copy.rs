@@ -119,7 +119,9 @@ pub(super) async fn restore(
 
 /// Creates a volume that is marked as unfinished, and returns it with a guard that removes it.
 pub(super) async fn create(node: &VolumeTaskContext, name: String) -> Result<(NewVolume, OnDrop), String> {
-    if list_engine_volumes(node).await?.iter().any(|volume| volume.name == name) {
+    if node.replicated_paths.contains_key(&name)
+        || list_engine_volumes(node).await?.iter().any(|volume| volume.name == name)
+    {
         return Err(already_exists(node, &name));
     }
     let created = node.runtime.create_volume(node.owner()?, &name, None).await;

@@ -32,9 +32,10 @@ use super::{
     on_drop::OnDrop,
     process,
     queue::TaskPermit,
+    replicated_volumes,
     volumes::list_all,
 };
-use crate::runtime::VolumeView;
+use crate::{mirrors, runtime::VolumeView};
 
 /// A volume that is being restored.
 struct RestoreTarget {
@@ -196,6 +197,9 @@ async fn prepare(
             home: None,
         });
     };
+    if node.replicated_paths.contains_key(name) {
+        replicated_volumes::create(name, &volume.folder).await?;
+    }
     let staging = volume.folder.with_file_name(STAGING);
     let undo = OnDrop::new(&node.tracker, discard(staging.clone())).holding(permit);
     let directory = staging.clone();
@@ -234,8 +238,7 @@ async fn commit(
             let mut previous = staging.join("empty");
             if has_data {
                 let aside = aside_name(name, at, |name| known.iter().any(|volume| volume.name == name));
-                let root = node.runtime.create_volume(node.owner()?, &aside, Some(name)).await;
-                previous = below(&root.map_err(|error| format!("failed to create volume {aside}: {error}"))?);
+                previous = below(&create_aside(&node, &aside, name).await?);
                 created.push(aside);
                 let parent = previous.with_file_name("");
                 blocking(move || fs::create_dir_all(parent))
@@ -266,6 +269,18 @@ async fn commit(
         }
     }
     committed
+}
+
+/// Returns the directory of a new volume for the previous content of `name`, on the same file system.
+async fn create_aside(node: &VolumeTaskContext, aside: &str, name: &str) -> Result<PathBuf, String> {
+    if let Some(parent) =
+        node.replicated_paths.get(name).and_then(|path| mirrors::directories::replaced(path))
+    {
+        let directory = parent.join(aside);
+        return replicated_volumes::create(aside, &directory).await.map(|()| directory);
+    }
+    let created = node.runtime.create_volume(node.owner()?, aside, Some(name)).await;
+    created.map_err(|error| format!("failed to create volume {aside}: {error}"))
 }
 
 /// Returns the part of a volume that a restore of `path` replaces, and whether it holds data. That is the path itself

@@ -8,17 +8,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use futures_util::future::OptionFuture;
 use skein_agent_core::storage::foreign_writers::ForeignContainer;
 use skein_project_files::{file_identity, has_written_files};
 use skein_proto::v1;
+use skein_storage_protocol::Support;
 use tokio::task;
 
 use super::{VolumeTaskContext, volumes::list_engine_volumes};
-use crate::runtime::VolumeView;
+use crate::{mirrors, runtime::VolumeView};
 
 pub(super) async fn survey(
     node: &VolumeTaskContext,
-    queries: Vec<v1::StorageQuery>,
+    v1::SurveyNodeStorage { queries, checks_replication }: v1::SurveyNodeStorage,
 ) -> Result<v1::VolumeTaskResult, String> {
     let volumes = list_engine_volumes(node).await?;
     let mut writers = node.runtime.foreign_writers(node.owner()?).await.map_err(|error| error.to_string())?;
@@ -39,7 +41,10 @@ pub(super) async fn survey(
         queries.into_iter().map(answer).collect()
     });
     let storage = found.await.map_err(|panicked| panicked.to_string())?;
-    Ok(v1::VolumeTaskResult { storage, ..Default::default() })
+    let support = OptionFuture::from(checks_replication.then(mirrors::support)).await;
+    let replication =
+        support.map(|Support { problem, free_mib }| v1::ReplicationSupport { problem, free_mib });
+    Ok(v1::VolumeTaskResult { storage, replication, ..Default::default() })
 }
 
 fn inspect(

@@ -12,10 +12,14 @@ use std::{
 
 use skein_common::service::is_system_path;
 use skein_proto::{convert::timestamp_to_wire, v1};
+use skein_storage_protocol::paths;
 use tokio::task;
 
-use super::{VolumeTaskContext, home_volumes};
-use crate::runtime::{VolumeUser, VolumeView};
+use super::{VolumeTaskContext, home_volumes, replicated_volumes};
+use crate::{
+    mirrors::directories,
+    runtime::{VolumeUser, VolumeView},
+};
 
 /// The time limit for computing the sizes of all volumes.
 const SIZES_WITHIN: Duration = Duration::from_secs(5);
@@ -47,15 +51,22 @@ pub(super) async fn list(
         name => volume.name == name,
     });
     let homes = node.homes.clone();
-    if name.is_empty() && !homes.is_empty() {
-        volumes.extend(
-            list_engine_volumes(node).await?.into_iter().filter(|one| node.home(&one.name).is_some()),
-        );
+    let replicated = node.replicated_paths.clone();
+    if name.is_empty() && !(homes.is_empty() && replicated.is_empty()) {
+        let is_hidden =
+            |one: &VolumeView| node.home(&one.name).is_some() || replicated.contains_key(&one.name);
+        volumes.extend(list_engine_volumes(node).await?.into_iter().filter(is_hidden));
     }
     volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let measured = task::spawn_blocking(move || {
         let deadline = Instant::now() + if omit_sizes { Duration::ZERO } else { SIZES_WITHIN };
-        volumes.into_iter().map(|volume| describe(volume, &homes, deadline)).collect()
+        let describe = |volume: VolumeView| {
+            let is_original =
+                replicated.get(&volume.name).is_some_and(|path| volume.folder != Path::new(path));
+            let described = describe(volume, &homes, deadline);
+            v1::NodeVolume { left_behind: described.left_behind || is_original, ..described }
+        };
+        volumes.into_iter().map(describe).collect()
     });
     measured.await.map_err(|panicked| panicked.to_string())
 }
@@ -68,9 +79,13 @@ fn describe(volume: VolumeView, homes: &[v1::HomeVolume], deadline: Instant) -> 
     // An instance can have several containers.
     instance_ids.sort_unstable();
     instance_ids.dedup();
+    // Reading a replicated volume blocks while its device is frozen.
+    let path = volume.folder.to_string_lossy();
+    let is_readable = paths::split(&path).is_none() || directories::is_served(&path);
     v1::NodeVolume {
-        size_bytes: size(&volume.folder, deadline).ok(),
+        size_bytes: is_readable.then(|| size(&volume.folder, deadline).ok()).flatten(),
         empty: volume.mounts.is_none()
+            && is_readable
             && fs::read_dir(&volume.folder).is_ok_and(|mut entries| entries.next().is_none()),
         created_at: volume.created_at.map(timestamp_to_wire),
         moved_aside: volume.moved_from.is_some() && volume.users.is_empty(),
@@ -103,19 +118,23 @@ fn size(folder: &Path, deadline: Instant) -> io::Result<u64> {
 
 pub(super) async fn remove(node: &VolumeTaskContext, name: &str, is_adopted: bool) -> Result<(), String> {
     let (owner, on) = (node.owner()?, &node.name);
-    let volumes = list_engine_volumes(node).await?;
-    let volume = volumes.into_iter().find(|volume| volume.name == name);
-    // The masters can then forget it.
-    if volume.is_none() && (is_adopted || node.home(name).is_some()) {
-        return Ok(());
-    }
-    let volume = volume.ok_or_else(|| format!("node {on} has no volume {name}"))?;
-    if let Some(user) = volume.users.first() {
+    let volume = list_engine_volumes(node).await?.into_iter().find(|volume| volume.name == name);
+    let replicated = replicated_volumes::list(node).await?.into_iter().find(|volume| volume.name == name);
+    if let Some(user) = volume.iter().chain(&replicated).find_map(|volume| volume.users.first()) {
         return Err(format!(
             "volume {name} is in use by container {}: remove the container first",
             user.container
         ));
     }
+    // The original goes as well, because it would pass for the current data in the next deployment.
+    if let Some(replicated) = &replicated {
+        replicated_volumes::remove(replicated).await?;
+    }
+    // The masters can then forget it.
+    if volume.is_none() && (is_adopted || replicated.is_some() || node.home(name).is_some()) {
+        return Ok(());
+    }
+    let volume = volume.ok_or_else(|| format!("node {on} has no volume {name}"))?;
     if volume.owner != Some(owner) && !is_adopted {
         return Err(format!(
             "volume {name} was not created by this agent; run `docker volume rm {name}` on node {on} to remove it"
@@ -128,9 +147,11 @@ pub(super) async fn list_engine_volumes(node: &VolumeTaskContext) -> Result<Vec<
     node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())
 }
 
-/// The volumes of the engine, and the paths at homes.
+/// The volumes of the engine, the replicated ones, and the paths at homes.
 pub(super) async fn list_all(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, String> {
     let (owner, mut volumes) = (node.owner()?, list_engine_volumes(node).await?);
+    volumes.retain(|volume| !node.replicated_paths.contains_key(&volume.name));
+    volumes.extend(replicated_volumes::list(node).await?);
     if node.homes.is_empty() {
         return Ok(volumes);
     }

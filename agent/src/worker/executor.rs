@@ -34,6 +34,7 @@ use crate::{
     configs_and_secrets::MountedFiles,
     images::puller::ImagePuller,
     log_archive::{ContainerLog, LogArchive},
+    mirrors::directories,
     project_files::ProjectFiles,
     runtime::{ContainerConfig, ContainerIdentity, ContainerRuntime, ContainerView, Owner},
 };
@@ -201,6 +202,10 @@ impl Executor {
     ) -> Result<(), RuntimeError> {
         let others = self.shared.assignments.lock().clone();
         self.project.prepare(assignment, &others, config).await?;
+        for empty in directories::wait_for(&assignment.container.mounts).await? {
+            with_timeout(STEP_LIMIT, directories::fill(empty, self.runtime.fill_directory(config, empty)))
+                .await?;
+        }
         let names = assignment.container.options();
         let network = self.namespace_owner(assignment, &names.network_of).await?;
         let processes = self.namespace_owner(assignment, &names.processes_of).await?;
@@ -318,6 +323,9 @@ impl Executor {
             }
             EngineAction::Start { instance, container } => {
                 self.shared.gate.wait(*instance).await?;
+                let known =
+                    self.shared.assignments.lock().iter().find(|one| one.instance == *instance).cloned();
+                directories::wait_for(known.as_ref().map_or(&[], |one| &one.container.mounts)).await?;
                 let permit = heavy.acquire().await;
                 if self.shared.wanted.lock().as_ref().is_some_and(|wanted| !wanted.contains(instance)) {
                     // The inspection shows a container that never started, and the core removes it.

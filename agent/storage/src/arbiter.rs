@@ -4,44 +4,26 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use skein_storage_protocol::{Attachment, Command, Record, Rejection, View};
+use skein_storage_protocol::paths::ARBITER;
 
-pub const SOCKET: &str = "/run/skein-storage/arbiter.sock";
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
-    /// Reports this node's state, and asks for the view. The masters need `stored` after a restore.
-    Report {
-        attachment: Option<Attachment>,
-        stored: Option<Record<String>>,
-    },
-    Propose(Command),
-}
+pub type Request = skein_storage_protocol::Request<String>;
+pub type Response = skein_storage_protocol::Response<String>;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Response {
-    View(View<String>),
-    Committed,
-    Rejected(Rejection),
-    /// There is no quorum, or a restore is waiting for the other node. A command may still be committed.
-    Unavailable,
-}
-
-pub(crate) trait Arbiter {
+pub trait Arbiter {
     fn call(&mut self, request: Request) -> io::Result<Response>;
 }
 
 /// Sends `[volume, request]`.
-pub(crate) struct SocketArbiter {
+pub struct SocketArbiter {
     pub volume: String,
 }
 
 impl Arbiter for SocketArbiter {
     fn call(&mut self, request: Request) -> io::Result<Response> {
         // A connection per call, so that a late response is never taken for that of the next request.
-        let mut stream = UnixStream::connect(SOCKET)?;
+        let mut stream = UnixStream::connect(ARBITER)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
         stream.write_all((serde_json::to_string(&(&self.volume, request))? + "\n").as_bytes())?;

@@ -5,19 +5,25 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use skein_storage_protocol::Spec;
+use skein_storage_protocol::paths::SPECS;
+
 use crate::arbiter::SocketArbiter;
-use crate::linux::{self, LinuxHost};
-use crate::spec::{self, SPECS, Spec};
+use crate::host::Host;
+use crate::spec;
 use crate::volume::Volume;
 
+/// It delays each step of a failover that waits for the other node or for the masters.
 const PASS_INTERVAL: Duration = Duration::from_millis(300);
 /// Between actions. It only keeps an action without effect from using a whole core.
 const ACTION_INTERVAL: Duration = Duration::from_millis(20);
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
-pub fn run() -> io::Result<Infallible> {
+/// Returns the host for the device with this name, once no other helper works on it.
+type Open<H> = fn(&str, &Spec) -> io::Result<H>;
+
+pub fn run<H: Host + 'static>(open: Open<H>) -> io::Result<Infallible> {
     fs::create_dir_all(SPECS)?;
-    linux::claim_module()?;
     let mut threads = BTreeMap::<String, thread::JoinHandle<()>>::new();
     loop {
         threads.retain(|_, thread| !thread.is_finished());
@@ -25,7 +31,7 @@ pub fn run() -> io::Result<Infallible> {
         for name in spec::names().unwrap_or_default() {
             threads.entry(name.clone()).or_insert_with(|| {
                 thread::spawn(move || {
-                    if let Err(error) = control(&name) {
+                    if let Err(error) = control(&name, open) {
                         eprintln!("cannot manage volume: volume={name} error={error}");
                     }
                 })
@@ -36,13 +42,11 @@ pub fn run() -> io::Result<Infallible> {
 }
 
 /// Returns when the spec is changed or removed, and leaves the device as it is.
-fn control(name: &str) -> io::Result<()> {
-    let spec = Spec::read(name)?;
-    let mut host = LinuxHost::new(name, spec.clone());
-    host.lock()?;
-    let mut arbiter = SocketArbiter { volume: name.to_owned() };
+fn control<H: Host>(name: &str, open: Open<H>) -> io::Result<()> {
+    let spec = spec::read(name)?;
+    let (mut host, mut arbiter) = (open(name, &spec)?, SocketArbiter { volume: name.to_owned() });
     let (mut volume, mut last_error) = (Volume::default(), None);
-    while Spec::read(name)
+    while spec::read(name)
         .map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |current| current == spec)
     {
         let result = volume.pass(&spec.node, &mut host, &mut arbiter, Instant::now());

@@ -9,8 +9,8 @@ use skein_storage_protocol::{Action, Command, Disk};
 
 use crate::arbiter::{Arbiter, SocketArbiter};
 use crate::host::Host;
-use crate::linux::{DEFAULT_HANDLER, LinuxHost};
-use crate::spec::{self, RESOURCE_PREFIX, Spec};
+use crate::linux::{DEFAULT_HANDLER, LinuxHost, RESOURCE_PREFIX};
+use crate::spec;
 use crate::volume::execute;
 
 /// The exit code for "the peer is outdated". With an unknown code, such as 1, DRBD keeps I/O frozen.
@@ -23,14 +23,14 @@ pub fn run(event: &str, subject: &str) -> io::Result<u8> {
         if event != "fence-peer" {
             return Ok(0);
         }
-        let mut host = LinuxHost::new(name, Spec::read(name)?);
+        let mut host = LinuxHost::new(name, &spec::read(name)?);
         go_alone(&mut host, &mut SocketArbiter { volume: name.to_owned() }, || {
             thread::sleep(RETRY_INTERVAL);
         })?;
         return Ok(PEER_OUTDATED);
     }
     let is_subject =
-        |name: &String| Spec::read(name).is_ok_and(|spec| subject == format!("minor-{}", spec.minor));
+        |name: &String| spec::read(name).is_ok_and(|spec| subject == format!("minor-{}", spec.minor));
     if spec::names().unwrap_or_default().iter().any(is_subject) {
         return Ok(0);
     }

@@ -2,29 +2,27 @@
 
 use std::io;
 
-use serde::{Deserialize, Serialize};
-use skein_storage_protocol::{Device, Record};
+use skein_storage_protocol::{CopyStatus, Device, Layout, Progress, Stored};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     pub has_copy: bool,
     pub device: Option<Device>,
-    pub stored: Option<Record<String>>,
-}
-
-/// What the helper publishes for the agent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
-    /// Writers may start only while this is set, and should stop when it is cleared.
-    pub is_serving: bool,
-    pub device: Option<Device>,
+    pub stored: Option<Stored<String>>,
+    /// The device is connected to other addresses than those of the layout, or is trying to.
+    pub is_misconnected: bool,
+    /// The size that both the files and a mounted file system are known to have.
+    pub size_mib: u64,
+    pub progress: Option<Progress>,
+    pub used_percent: Option<u8>,
 }
 
 /// One change. Each is idempotent, and happens completely or has no effect that a later pass relies on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    Store(Record<String>),
-    Publish(Status),
+    Store(Stored<String>),
+    /// For the agent.
+    Publish(CopyStatus),
     /// Replaces the staging directory with one that holds an allocated data file.
     StageData {
         is_formatted: bool,
@@ -58,9 +56,17 @@ pub enum Step {
     ResumeIo,
     Flush,
     StartVerification,
+    /// Extends the files, and a mounted file system once the peer has also extended its files.
+    Grow,
+    /// Keeps what `Store` has written, because rule 6 may need it.
+    DeleteCopy,
+    RemoveSpec,
 }
 
 pub trait Host {
+    /// Applies to the facts and the steps that follow.
+    fn set_layout(&mut self, layout: Layout);
+
     /// Fails if the volume's DRBD minor belongs to someone else.
     fn inspect(&mut self) -> io::Result<Facts>;
 

@@ -6,10 +6,9 @@
 pub mod arbiter;
 pub mod daemon;
 pub mod handler;
-mod host;
-mod linux;
+pub mod host;
+pub mod linux;
 mod plan;
-pub mod spec;
+mod spec;
 mod volume;
-
-pub use host::Status;
+pub mod writers;

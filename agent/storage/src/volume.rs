@@ -3,10 +3,12 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use skein_storage_protocol::{Action, Device, Disk, Link, Observation, Pair, decide};
+use skein_storage_protocol::{
+    Action, CopyStatus, Device, Disk, Layout, Link, Observation, Pair, Stored, View, decide,
+};
 
 use crate::arbiter::{Arbiter, Request, Response};
-use crate::host::{Host, Status, Step};
+use crate::host::{Facts, Host, Step};
 use crate::plan::{Task, plan};
 
 /// A live handler needs one commit. Replacing one that is merely slow is safe, but costs a reconnection.
@@ -15,6 +17,9 @@ const FROZEN_LIMIT: Duration = Duration::from_secs(5);
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(30);
 /// A single refusal also occurs while the nodes change roles.
 const REFUSAL_LIMIT: u32 = 3;
+/// Steps also fail briefly in normal operation, for example while a killed writer exits.
+const PROBLEM_LIMIT: Duration = Duration::from_secs(3);
+const GROWTH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What the helper remembers between passes. Losing it only repeats a wait or a verification.
 #[derive(Default)]
@@ -26,7 +31,10 @@ pub struct Volume {
     verified: Option<Pair>,
     /// The attempts to connect since the last connection or other action. Only a refusal ends an attempt.
     attempts: u32,
-    published: Option<Status>,
+    published: Option<CopyStatus>,
+    /// Since when the orders cannot be carried out, and the latest reason.
+    failure: Option<(Instant, String)>,
+    grown_at: Option<Instant>,
 }
 
 impl Volume {
@@ -39,20 +47,40 @@ impl Volume {
         now: Instant,
     ) -> io::Result<Option<Action>> {
         let before = host.inspect()?;
-        let attachment =
-            before.device.filter(|device| device.disk != Disk::Diskless).map(|device| device.attachment);
-        let response = arbiter.call(Request::Report { attachment, stored: before.stored.clone() });
-        let Ok(Response::View(view)) = response else {
-            let is_serving = self.published.as_ref().is_some_and(|status| status.is_serving);
+        let was_serving = self.published.as_ref().is_none_or(|status| status.is_serving);
+        let status = self.status(&before, was_serving, now);
+        let response =
+            arbiter.call(Request::Report { status: status.clone(), stored: before.stored.clone() });
+        let Ok(Response::Orders { view, layout, definition }) = response else {
+            if matches!(response, Ok(Response::Unknown)) && !before.has_copy {
+                return host.run(&Step::RemoveSpec).map(|()| None);
+            }
             // After a restart, the previous process's status remains the best knowledge.
             if self.published.is_some() {
-                self.publish(host, Status { is_serving, device: before.device })?;
+                self.publish(host, status)?;
             }
-            return Err(io::Error::other("the masters are unavailable"));
+            return Err(io::Error::other("the masters have sent no orders"));
         };
-        let is_stored = before.stored.as_ref() == Some(&view.record);
-        let stored = if is_stored { Ok(()) } else { host.run(&Step::Store(view.record.clone())) };
+        host.set_layout(layout);
+        let current = Stored { record: view.record.clone(), definition };
+        let stored =
+            if before.stored.as_ref() == Some(&current) { Ok(()) } else { host.run(&Step::Store(current)) };
+        let result = self.obey(node, (&view, layout), stored, host, arbiter, now);
+        let since = self.failure.take().map_or(now, |(since, _)| since);
+        self.failure = result.as_ref().err().map(|error| (since, error.to_string()));
+        result
+    }
 
+    /// `stored` tells whether the view's record is on the disk.
+    fn obey(
+        &mut self,
+        node: &String,
+        (view, layout): (&View<String>, Layout),
+        stored: io::Result<()>,
+        host: &mut impl Host,
+        arbiter: &mut impl Arbiter,
+        now: Instant,
+    ) -> io::Result<Option<Action>> {
         let facts = host.inspect()?;
         self.follow_verification(host, facts.device)?;
         let is_stalled = self.is_stalled(facts.device, now);
@@ -63,17 +91,22 @@ impl Volume {
             is_stalled,
             is_refused: self.is_refused(facts.device),
         };
-        let action = decide(node, &view, &local);
+        let action = if layout.is_obsolete {
+            facts.device.map(|device| if device.is_promoted { Action::Depose } else { Action::Detach })
+        } else if facts.is_misconnected {
+            // To the protocol, this is a broken link.
+            Some(Action::Disconnect)
+        } else {
+            decide(node, view, &local)
+        };
 
         let is_leaving = matches!(action, Some(Action::Release | Action::Depose | Action::Detach));
-        let is_serving =
-            !is_leaving && facts.device.is_some_and(|device| device.is_promoted && device.is_mounted);
-        let published = self.publish(host, Status { is_serving, device: facts.device });
+        let published = self.publish(host, self.status(&facts, !is_leaving, now));
         // A node with a failed or full disk must still be able to step down.
         if !matches!(action, Some(Action::Depose | Action::Detach)) {
             stored.and(published)?;
         }
-        let Some(action) = action else { return Ok(None) };
+        let Some(action) = action else { return self.maintain(host, &facts, layout, now).map(|()| None) };
         let verifying =
             if let Action::Verify(pair) = action { Some((pair, host.connection()?)) } else { None };
         execute(action, host, arbiter)
@@ -83,7 +116,45 @@ impl Volume {
         Ok(Some(action))
     }
 
-    fn publish(&mut self, host: &mut impl Host, status: Status) -> io::Result<()> {
+    /// The work that the protocol does not depend on.
+    fn maintain(
+        &mut self,
+        host: &mut impl Host,
+        facts: &Facts,
+        layout: Layout,
+        now: Instant,
+    ) -> io::Result<()> {
+        if layout.is_obsolete {
+            return host.run(&Step::DeleteCopy);
+        }
+        // After a failure, a pause would hide the problem from the masters.
+        let is_due = self.failure.is_some() || self.grown_at.is_none_or(|at| now >= at + GROWTH_INTERVAL);
+        if is_due && facts.device.is_some_and(|device| !device.is_frozen) && facts.size_mib < layout.size_mib
+        {
+            self.grown_at = Some(now);
+            host.run(&Step::Grow)?;
+        }
+        Ok(())
+    }
+
+    fn status(&self, facts: &Facts, may_serve: bool, now: Instant) -> CopyStatus {
+        let device = facts.device.filter(|device| device.disk != Disk::Diskless);
+        let lasting = self.failure.as_ref().filter(|(since, _)| now >= *since + PROBLEM_LIMIT);
+        CopyStatus {
+            exists: facts.has_copy,
+            attachment: device.map(|device| device.attachment),
+            is_complete: device
+                .is_some_and(|device| matches!(device.disk, Disk::Consistent | Disk::UpToDate)),
+            is_serving: may_serve && device.is_some_and(|device| device.is_promoted && device.is_mounted),
+            is_frozen: device.is_some_and(|device| device.is_frozen),
+            size_mib: facts.size_mib,
+            progress: facts.progress,
+            used_percent: facts.used_percent,
+            problem: lasting.map(|(_, reason)| reason.clone()).unwrap_or_default(),
+        }
+    }
+
+    fn publish(&mut self, host: &mut impl Host, status: CopyStatus) -> io::Result<()> {
         if self.published.as_ref() != Some(&status) {
             host.run(&Step::Publish(status.clone()))?;
             self.published = Some(status);
@@ -135,7 +206,9 @@ pub fn execute(action: Action, host: &mut impl Host, arbiter: &mut impl Arbiter)
                 io::ErrorKind::PermissionDenied,
                 format!("rejected by the masters: {reason:?}"),
             )),
-            Response::Unavailable | Response::View(_) => Err(io::Error::other("the masters are unavailable")),
+            Response::Unavailable | Response::Unknown | Response::Orders { .. } => {
+                Err(io::Error::other("the masters are unavailable"))
+            }
         },
     })
 }

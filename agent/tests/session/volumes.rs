@@ -85,7 +85,7 @@ impl VolumeTaskFixture {
         let location = self.folder.path().join("repository").to_str().unwrap().to_owned();
         let repository =
             v1::VolumeRepository { location, password: repository::PASSWORD.to_owned(), s3: None };
-        let task = v1::VolumeTask { repository: Some(repository), task: Some(task), homes: Vec::new() };
+        let task = v1::VolumeTask { repository: Some(repository), task: Some(task), ..Default::default() };
         stream
             .orders
             .send(Ok(v1::ServeVolumeTaskResponse { task: Some(task), ..Default::default() }))

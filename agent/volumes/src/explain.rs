@@ -54,7 +54,9 @@ pub(crate) fn is_unavailable(error: &RusticError) -> bool {
 
 fn advice(cause: &io::Error) -> String {
     let next = match cause.kind() {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some space, or keep fewer backups",
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            "free some space, keep fewer backups, or raise the size of a replicated volume"
+        }
         ErrorKind::ReadOnlyFilesystem => "mount the repository read-write on this node",
         ErrorKind::PermissionDenied => {
             "grant write access to root (with NFS, the server must export it with no_root_squash)"
@@ -74,7 +76,7 @@ mod tests {
         let full = io::Error::new(ErrorKind::StorageFull, "no space left on device");
         let error = RusticError::with_source(rustic_core::ErrorKind::Backend, "writing failed", full);
         let expected =
-            "repository /b: no space left on device: free some space, or keep fewer backups".to_owned();
+            "repository /b: no space left on device: free some space, keep fewer backups, or raise the size of a replicated volume".to_owned();
         assert_eq!(explain("/b", &error), expected);
         let other = RusticError::new(rustic_core::ErrorKind::Internal, "a pack is damaged");
         let said = explain("/b", &other);

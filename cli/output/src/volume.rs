@@ -36,6 +36,25 @@ pub fn split_warnings(volumes: &[Volume]) -> Vec<CheckResult> {
     warnings.collect()
 }
 
+/// Describes the replicated volumes that need a user's help.
+#[must_use]
+pub fn replication_warnings(volumes: &[Volume]) -> Vec<CheckResult> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for volume in volumes {
+        if let Some(status) = volume.replication.as_ref().filter(|status| !status.problem.is_empty()) {
+            groups.entry((&status.summary, &status.problem)).or_default().push(volume.name.as_str());
+        }
+    }
+    let warning = |((summary, problem), names): ((&String, &String), Vec<&str>)| {
+        CheckStatus::Warning.of(
+            "volumes",
+            format!("{}: {summary}", names.join(", ")),
+            text::printable(problem),
+        )
+    };
+    groups.into_iter().map(warning).collect()
+}
+
 /// Names the data that backups do not protect, grouped by cause. It omits what the user has excluded.
 #[must_use]
 pub fn backup_warnings(listed: &ListVolumesResponse, now: Timestamp) -> Vec<CheckResult> {
@@ -59,8 +78,11 @@ pub fn backup_warnings(listed: &ListVolumesResponse, now: Timestamp) -> Vec<Chec
 #[must_use]
 pub fn backup_summary(listed: &ListVolumesResponse, now: Timestamp) -> Option<CheckResult> {
     let all = listed.volumes.iter().chain(&listed.host_paths);
-    let mut protected: Vec<_> =
-        all.filter(|one| one.copies > 1 && one.unprotected.is_none() && !one.unused).collect();
+    let mut protected: Vec<_> = all
+        .filter(|one| {
+            one.copies > 1 && one.last_backup_at.is_some() && one.unprotected.is_none() && !one.unused
+        })
+        .collect();
     protected.sort_by_key(|one| text::instant(one.last_backup_at.as_ref()));
     (!protected.is_empty()).then(|| CheckStatus::Ok.of("backups", copies(&protected, now), ""))
 }
@@ -70,6 +92,9 @@ fn copies(volumes: &[&Volume], now: Timestamp) -> String {
     const MAX_LISTED: usize = 5;
     let describe = |one: &&Volume| match (one.copies, text::age(one.last_backup_at.as_ref(), now)) {
         (1, _) => format!("{} on {} (1 copy)", one.name, one.node),
+        (count, _) if one.last_backup_at.is_none() => {
+            format!("{} on {} ({count} copies)", one.name, one.node)
+        }
         (count, age) => format!("{} on {} ({count} copies, {age} ago)", one.name, one.node),
     };
     let rest = (volumes.len() > MAX_LISTED).then(|| format!("{} more", volumes.len() - MAX_LISTED));
@@ -105,8 +130,16 @@ impl TableRow for Volume {
         };
         vec![
             self.name.clone(),
-            self.node.clone(),
-            self.size_bytes.map(text::bytes).unwrap_or_default(),
+            match &self.replication {
+                Some(status) if status.converting => format!("{}, converting", self.node),
+                Some(status) => format!("{}, {}", self.node, status.summary),
+                None => self.node.clone(),
+            },
+            match self.replication.as_ref().and_then(|status| Some((status.used_percent?, status.size_bytes)))
+            {
+                Some((percent, size)) => format!("{percent}% of {}", text::bytes(size)),
+                None => self.size_bytes.map(text::bytes).unwrap_or_default(),
+            },
             users(self),
             text::age(self.created_at.as_ref(), now),
             last,

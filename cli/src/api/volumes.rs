@@ -32,7 +32,7 @@ impl ApiClient {
         node_ids: Vec<String>,
         queries: Vec<v1::StorageQuery>,
     ) -> Result<Vec<v1::NodeStorage>, Failure> {
-        let request = v1::SurveyStorageRequest { queries, node_ids };
+        let request = v1::SurveyStorageRequest { queries, node_ids, checks_replication: false };
         match call!(self, RetrySafety::Resumable, volumes.survey_storage(request)) {
             Err(Failure::Refused(why))
                 if matches!(why.code, tonic::Code::PermissionDenied | tonic::Code::Unimplemented) =>
@@ -58,9 +58,14 @@ impl ApiClient {
         }
     }
 
-    pub async fn remove_volume(&self, node: &str, name: &str) -> Result<(), Failure> {
-        let request = v1::RemoveVolumeRequest { node: node.to_owned(), name: name.to_owned() };
+    pub async fn remove_volume(&self, node: &str, name: &str, all_copies: bool) -> Result<(), Failure> {
+        let request = v1::RemoveVolumeRequest { node: node.to_owned(), name: name.to_owned(), all_copies };
         call!(self, RetrySafety::WhenNotDone, volumes.remove_volume(request)).map(drop)
+    }
+
+    /// Returns the name of the new primary.
+    pub async fn promote_volume(&self, request: v1::PromoteVolumeRequest) -> Result<String, Failure> {
+        call!(self, RetrySafety::WhenNotDone, volumes.promote_volume(request)).map(|response| response.node)
     }
 
     pub async fn copy_volume(

@@ -30,7 +30,7 @@ pub struct GoalStatus {
 }
 
 impl GoalStatus {
-    const fn new(text: String, reached: bool) -> Self {
+    pub(super) const fn new(text: String, reached: bool) -> Self {
         Self { text, reached, startup_period: None, stuck: None }
     }
 }
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(of_drained("n1", &[], 1, &[]).text, "n1 draining (1 left)");
         let stopped = instance(Desired::Stop, Phase::Stopped);
         let (name, instance_name) = ("pgdata".to_owned(), "db.1".to_owned());
-        let mut volume = LocalVolume { name, instance_name, is_awaited: false };
+        let mut volume = LocalVolume { name, instance_name, ..LocalVolume::default() };
         assert!(of_drained("n1", &[&stopped], 0, std::slice::from_ref(&volume)).reached);
         volume.is_awaited = true;
         let status = of_drained("n1", &[&stopped], 0, &[volume]);

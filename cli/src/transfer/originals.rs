@@ -176,7 +176,7 @@ mod tests {
             ));
             let found =
                 FoundStorage { exists, compose_sources: vec![source.to_owned()], ..Default::default() };
-            let survey = [NodeStorage { node_id: "n1".to_owned(), found: vec![found], unsupported: false }];
+            let survey = [NodeStorage { node_id: "n1".to_owned(), found: vec![found], ..Default::default() }];
             let new = new_mounts(&stack, &[], &Vec::from_iter(&stack.paths));
             let original = new.first().and_then(|one| one.original(0, &stack, &survey, local));
             assert_eq!(original.is_some(), is_left, "{mounts} {source} {local:?}");

@@ -41,6 +41,7 @@ async fn node_removal_lists_lost_volumes() {
     let world = world();
     let mut broken = node("n3");
     broken.local_volumes = vec![v1::LocalVolume {
+        handover: String::new(),
         name: "shop_data".to_owned(),
         instance_name: "shop_db.1".to_owned(),
         is_awaited: true,

@@ -46,6 +46,13 @@ impl VolumeService for FakeMasterServer {
     type VerifyVolumeBackupsStream = VolumeRpcStream<v1::VerifyVolumeBackupsResponse>;
     type ForgetVolumeBackupsStream = VolumeRpcStream<v1::ForgetVolumeBackupsResponse>;
 
+    async fn promote_volume(
+        &self,
+        _: Request<v1::PromoteVolumeRequest>,
+    ) -> VolumeRpcResult<v1::PromoteVolumeResponse> {
+        Err(Status::unimplemented(""))
+    }
+
     /// Responds like a master of version 0.2.
     async fn list_volume_tasks(
         &self,
@@ -104,7 +111,7 @@ impl VolumeService for FakeMasterServer {
         &self,
         request: Request<v1::RemoveVolumeRequest>,
     ) -> VolumeRpcResult<v1::RemoveVolumeResponse> {
-        let v1::RemoveVolumeRequest { node, name } = request.into_inner();
+        let v1::RemoveVolumeRequest { node, name, .. } = request.into_inner();
         drop(self.call("remove_volume", format!("{name} {node}"))?);
         Ok(Response::new(v1::RemoveVolumeResponse {}))
     }

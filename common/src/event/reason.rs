@@ -74,6 +74,8 @@ event_reasons! {
     BackupHoldersChanged, BackupsDeletedEarly, DataLeftBehind, NodeLossRestore, NodeLossRestoreFailed,
     VolumeBackupFailed, VolumeFilesSkipped, VolumeRecreated, VolumeRestoreFailed, VolumeTaskFailed,
     VolumesMoved, VolumesRestored,
+    // Replicated volumes
+    VolumePrimaryChanged, VolumeStandbyChanged, VolumesConverted, VolumesInSync, VolumesOutOfSync,
     // Alerts
     AlertFiring, AlertResolved, AlertsConfigured, SilenceCreated, SilenceExpired,
 }

@@ -2,11 +2,15 @@
 //!
 //! See `storage` for the rules of each kind, and `VolumeIndex` in `master/state` for where that data is.
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mount, ServiceSpec, Storage, labels::PROJECT_LABEL};
+use super::{Mount, MountKind, ServiceSpec, Storage, labels::PROJECT_LABEL};
 use crate::Violations;
 
 /// How long an anonymous volume with data is kept after the masters have released it.
@@ -17,6 +21,7 @@ const KEPT_NAME_BYTES: usize = 33;
 const DEFAULT_FAILOVER_AFTER: Duration = Duration::from_secs(45);
 const MAX_FAILOVER_AFTER: Duration = Duration::from_hours(365 * 24);
 const MAX_PATHS: usize = 64;
+const MAX_REPLICATED_BYTES: u64 = 4 << 40;
 const MAX_PATH_BYTES: usize = 4_096;
 
 /// What a user has declared about the data of a service. Paths are those in the container.
@@ -29,6 +34,16 @@ pub struct DataPolicy {
     pub disposable: BTreeSet<String>,
     /// `None` = the default.
     pub failover_after: Option<Duration>,
+    /// By the name of the volume. A volume without an entry stays as it is, so no older file can abandon its data.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub replication: BTreeMap<String, VolumeReplication>,
+}
+
+/// Asks the masters to keep two synchronous copies of a volume, or to stop doing so.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeReplication {
+    pub replicated: bool,
+    pub size_bytes: u64,
 }
 
 /// Whether two mount sources are the same volume, or host paths of which one contains the other.
@@ -49,6 +64,14 @@ impl ServiceSpec {
     /// The local volumes and bind mounts with data. Only agents know the anonymous volumes.
     pub fn data_mounts(&self) -> impl Iterator<Item = &Mount> {
         self.mounts_where(Storage::is_node_local)
+    }
+
+    /// The mounts of the engine's named volumes, including those that the user has marked.
+    pub fn named_volumes(&self) -> impl Iterator<Item = &Mount> {
+        self.container
+            .mounts
+            .iter()
+            .filter(|mount| mount.kind == MountKind::Volume && !mount.source.is_empty())
     }
 
     /// See [`Storage::pins`].
@@ -112,6 +135,10 @@ impl ServiceSpec {
         self.local_volumes().any(|own| other.local_volumes().any(|mount| mount.source == own.source))
     }
 
+    pub fn replication_requests(&self) -> impl Iterator<Item = (&String, &VolumeReplication)> {
+        self.data.iter().flat_map(|policy| &policy.replication)
+    }
+
     /// How long a replica waits for a node that is down, before it leaves a bind mount or anonymous volume behind.
     #[must_use]
     pub fn failover_after(&self) -> Duration {
@@ -120,7 +147,9 @@ impl ServiceSpec {
 }
 
 pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
-    let Some(DataPolicy { shared, disposable, failover_after }) = spec.data.as_deref() else { return };
+    let Some(DataPolicy { shared, disposable, failover_after, replication }) = spec.data.as_deref() else {
+        return;
+    };
     for (field, paths) in [("spec.data.shared", shared), ("spec.data.disposable", disposable)] {
         if paths.len() > MAX_PATHS || paths.iter().any(|path| path.len() > MAX_PATH_BYTES) {
             found.add(field, format!("must be at most {MAX_PATHS} paths of {MAX_PATH_BYTES} bytes each"));
@@ -138,6 +167,13 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
             }
         }
     }
+    for (name, request) in replication {
+        if !spec.named_volumes().any(|mount| mount.source == *name) {
+            found.add("spec.data.replication", format!("the service does not mount a volume {name:?}"));
+        } else if request.replicated && !(1..=MAX_REPLICATED_BYTES).contains(&request.size_bytes) {
+            found.add("spec.data.replication", format!("the volume {name} needs a size of at most 4 TiB"));
+        }
+    }
     if failover_after.is_some_and(|delay| delay > MAX_FAILOVER_AFTER) {
         found.add("spec.data.failover_after", "must be at most 365 days");
     }
@@ -146,7 +182,7 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::{ContainerSpec, MountKind, MountOptions};
+    use crate::service::{ContainerSpec, MountOptions};
 
     fn binding(source: &str, read_only: bool) -> ServiceSpec {
         let (source, target, options) = (source.to_owned(), "/data".to_owned(), MountOptions::default());

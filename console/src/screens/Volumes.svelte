@@ -2,7 +2,7 @@
 <script lang="ts">
   import { ClusterService } from '$proto/cluster_pb';
   import type { Service } from '$proto/service_pb';
-  import { type Volume, VolumeService, type VolumeTaskStatus } from '$proto/volume_service_pb';
+  import { ReplicationState, type Volume, VolumeService, type VolumeTaskStatus } from '$proto/volume_service_pb';
   import { type Action, offered } from '../actions/action';
   import { backUpVolumes } from '../actions/service';
   import { removeVolume, replicaOf, restoreBackup } from '../actions/volume';
@@ -37,6 +37,21 @@
     return replicas.length === 0 || replicas.some(serviceOf)
       ? replicas.filter(serviceOf)
       : `Nothing; left by ${replicas.join(', ')}`;
+  }
+
+  const REPLICATION_TONES: Partial<Record<ReplicationState, Tone>> = {
+    [ReplicationState.IN_SYNC]: 'good',
+    [ReplicationState.RESYNCING]: 'busy',
+    [ReplicationState.SINGLE_COPY]: 'warn',
+  };
+
+  function replicationOf({ name, replication }: Volume): Cell {
+    if (!replication) return undefined;
+    const { primary, standby, state, summary, problem, converting } = replication;
+    const reason = `The primary is ${primary}, and the standby is ${standby}. ${problem}`.trim();
+    return converting
+      ? stateOf(name)('busy', 'converting', reason)
+      : stateOf(name)(REPLICATION_TONES[state] ?? 'bad', summary, reason);
   }
 
   function copiesOf({ name, copies, unprotected }: Volume): Cell {
@@ -86,6 +101,7 @@
   columns={[
     { title: 'Name', cell: (row) => row.name },
     { title: 'Node', cell: (row) => linkTo('nodes', row.node) },
+    ...(rows?.some((row) => row.replication) ? [{ title: 'Replication', cell: replicationOf }] : []),
     { title: 'Used by', cell: usersOf },
     { title: 'Size', cell: (row) => amount(row.sizeBytes, bytes), numeric: true, minor: true },
     { title: 'Copies', cell: copiesOf },

@@ -436,8 +436,16 @@ pub const MOUNT_BIND: KeyTable = &[
 ];
 pub const MOUNT_VOLUME: KeyTable = &[("labels", Read), ("nocopy", Read), ("subpath", Read)];
 pub const MOUNT_TMPFS: KeyTable = &[("mode", Read), ("size", Read)];
-pub const VOLUME: KeyTable =
-    &[("driver", Read), ("driver_opts", Read), ("external", Read), ("labels", Read), ("name", Read)];
+pub const VOLUME: KeyTable = &[
+    ("driver", Read),
+    ("driver_opts", Read),
+    ("external", Read),
+    ("labels", Read),
+    ("name", Read),
+    ("x-skein", Read),
+];
+/// Keys of a volume's `x-skein`.
+pub const VOLUME_EXTENSION: KeyTable = &[("replicated", Read), ("size", Read)];
 pub const CONFIG: KeyTable = &[
     ("content", Read),
     ("environment", Read),

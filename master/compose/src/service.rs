@@ -121,6 +121,7 @@ pub fn read(
             routes::read(&routes, &mut spec, around.configs, &mut origins, report);
         }
     }
+    volumes::request_replication(&mut spec, around.volumes);
     ports::limit_to_loopback(&loopback, &mut spec);
     spec.labels.extend((!ranges.is_empty()).then(|| (REPLICA_PORTS_LABEL.to_owned(), ranges.join(","))));
     if report.errors() == errors_before {

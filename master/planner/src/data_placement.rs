@@ -57,6 +57,10 @@ impl<'a> Replica<'a> {
         let Self { state, service, slot } = self;
         let spec = state.spec(service.id, generation).filter(|spec| !spec.mode.is_per_node())?;
         let at = |node| DataPin { node, until: None };
+        // 0. A mirror is mounted only on its primary, and its users have no other data.
+        if let Some(mirror) = state.volumes().mirror_of(spec) {
+            return Some(at(mirror.record.primary));
+        }
         // 1. A path at home has data before the first run creates a pin, and any other node would refuse the mount.
         if let Some(node) = state.volumes().node_with_paths(spec) {
             return Some(at(node));

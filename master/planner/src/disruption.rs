@@ -22,7 +22,7 @@ use skein_master_state::ClusterState;
 pub(crate) use self::{
     instance::{
         PLACEMENT_TIMEOUT, is_declared_interchangeable, is_repeated_by, is_spared_from_preemption,
-        prefers_permanent_node, waiting_replacement, waits_for_lost_node,
+        must_finish, prefers_permanent_node, waiting_replacement, waits_for_lost_node,
     },
     machine::is_unverified,
     relief::overfilled_node,

@@ -15,6 +15,7 @@ pub mod disruption;
 pub mod internal_networks;
 pub mod liveness;
 pub mod loss_forecast;
+pub mod mirrors;
 pub mod monitored;
 pub mod network_warnings;
 pub mod node_conditions;

@@ -54,6 +54,8 @@ pub enum ReplicaFate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RestartData {
     NoneNeeded,
+    /// The standby has every acknowledged write.
+    Replicated,
     Backup,
     /// It has written to a host path or an anonymous volume, and starts without those files.
     LeftBehind,
@@ -67,6 +69,8 @@ pub enum WaitCause {
     GlobalService,
     /// Its data, or that of a service with which it must run, is on the node.
     Data,
+    /// The standby of its replicated volumes has this name, and is not in sync.
+    SingleCopy(String),
     /// Its restore on node loss is refused for this reason.
     NotRestored(String),
     /// Its project's home ties it to the node. The text includes the remedy.
@@ -236,17 +240,24 @@ impl<'a> LossForecaster<'a> {
         if images.filter_map(|one| state.image(one)).any(|image| !image.holders.iter().any(is_up)) {
             return ReplicaFate::Waits(WaitCause::Image);
         }
-        let leaves_data = now.node != before.node && !self.settled.state.volumes().data_of(before).is_empty();
-        ReplicaFate::Restarts {
-            after,
-            data: if leaves_data { RestartData::LeftBehind } else { RestartData::NoneNeeded },
-        }
+        let records = self.settled.state.volumes().data_of(before);
+        let data = match records.iter().all(|one| state.volumes().mirror_with(&one.source).is_some()) {
+            _ if records.is_empty() || now.node == before.node => RestartData::NoneNeeded,
+            true => RestartData::Replicated,
+            false => RestartData::LeftBehind,
+        };
+        ReplicaFate::Restarts { after, data }
     }
 
     fn data_at_risk(&self, node: NodeId) -> Vec<DataAtRisk> {
         let (state, now) = (&self.settled.state, self.settled.now());
         let mut data = state.volumes().data_on(node, now);
-        data.retain(|one| !matches!(one.kind, DataKind::Image | DataKind::Backups));
+        let is_in_sync = |volume: &str| {
+            state.volumes().mirror_with(volume).is_some_and(|one| state.volumes().is_in_sync(one))
+        };
+        data.retain(|one| {
+            !matches!(one.kind, DataKind::Image | DataKind::Backups) && !is_in_sync(&one.source)
+        });
         // A service of another stack may back up the same data, so the protection considers all of them.
         let mut protection = protection_on(state, node, &data, now);
         let own = data.iter().filter_map(|one| {
@@ -296,6 +307,13 @@ fn wait_cause(run: &DryRun, before: &Instance) -> WaitCause {
     let Some(service) = state.service(before.service).filter(|one| !one.spec.mode.is_per_node()) else {
         return WaitCause::GlobalService;
     };
+    if let Some(mirror) = state
+        .volumes()
+        .mirror_of(&service.spec)
+        .filter(|one| !state.volumes().is_attached(one, one.record.primary))
+    {
+        return WaitCause::SingleCopy(state.node_name(mirror.record.standby));
+    }
     let replica = Replica { state, service, slot: before.slot };
     let pin = replica.pin(service.generation, &PlannedNodes::new(), run.now());
     if pin.and_then(|pin| state.node(pin.node)).is_some_and(|node| node.liveness == Liveness::Down) {

@@ -69,7 +69,8 @@ fn restore_candidate<'a>(
     now: Timestamp,
 ) -> Option<RestoreCandidate<'a>> {
     let service = state.service(instance.service).filter(|service| !service.deleting)?;
-    let policy = service.spec.backup.as_deref()?;
+    let policy =
+        service.spec.backup.as_deref().filter(|_| state.volumes().mirror_of(&service.spec).is_none())?;
     let rule = policy.on_node_loss?;
     let known = state.volumes().backups_of(service.id, instance.slot);
     let pinned = state.volumes().pinned_node(service.id, instance.slot);

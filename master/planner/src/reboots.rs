@@ -24,7 +24,10 @@ use skein_master_state::{
 };
 
 pub use self::gate::{MasterHealth, RebootAssessment, RebootVerdict};
-use crate::disruption::{Purpose, Ruling};
+use crate::{
+    disruption::{Purpose, Ruling},
+    mirrors::is_handing_over,
+};
 
 /// How long a node may be blocked, or take to drain, before it is skipped.
 const WAIT_LIMIT: Duration = Duration::from_mins(30);
@@ -153,7 +156,16 @@ impl RebootPlanner<'_> {
             };
             Some(format!("{} {what}", self.state.instance_name(instance)))
         };
-        self.state.instances_on(node.id).filter(|one| one.occupies().is_some()).find_map(|one| remaining(one))
+        let mut own = self.state.volumes().mirrors().filter(|one| one.record.primary == node.id);
+        let handover = own
+            .find(|one| is_handing_over(self.state, one))
+            .map(|one| format!("handing over the {}", one.describe()));
+        handover.or_else(|| {
+            self.state
+                .instances_on(node.id)
+                .filter(|one| one.occupies().is_some())
+                .find_map(|one| remaining(one))
+        })
     }
 
     fn after_boot(&self, node: &Node, reboot: &Reboot) -> Transition {

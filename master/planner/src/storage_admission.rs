@@ -32,7 +32,10 @@ use skein_master_state::{
 };
 
 pub use self::home_paths::HomeQuery;
-use crate::data_placement::{has_project_data, keeps_replicas_together};
+use crate::{
+    data_placement::{has_project_data, keeps_replicas_together},
+    mirrors,
+};
 
 /// Replicas with higher numbers are placed without a survey of their own volumes.
 const MAX_SLOTS: u32 = 64;
@@ -152,6 +155,17 @@ fn findings(
 }
 
 impl<'a> StorageAdmission<'a> {
+    /// `adopted` is the data that the survey for the same command has found.
+    ///
+    /// # Errors
+    /// Why a service cannot use a replicated volume, and what the user can do.
+    pub fn mirror_changes(
+        self,
+        adopted: &[FoundData],
+    ) -> Result<mirrors::admission::MirrorChanges<'a>, String> {
+        mirrors::admission::changes(self.after, self.services(), self.is_deployment(), adopted)
+    }
+
     fn services(self) -> impl Iterator<Item = &'a Service> {
         let names = affected_services(self.before, self.command).into_iter();
         let started = move |name: String| match self.command {
@@ -235,6 +249,8 @@ impl<'a> StorageAdmission<'a> {
                 spec.local_volumes().zip(self.after.volumes().volume_names(service, Slot::Number(slot)));
             let volumes = volumes.filter(|(mount, _)| !mount.source.contains(".Node."));
             let volumes = volumes.filter(|(mount, _)| self.path_at_home(mount).is_none());
+            // The mirror decides where such a volume is, whatever the nodes have of that name.
+            let volumes = volumes.filter(|(_, name)| self.after.volumes().mirror_with(name).is_none());
             let paths = spec
                 .data_mounts()
                 .filter(|mount| mount.storage().is_host_path() && !mount.source.contains("{{"));

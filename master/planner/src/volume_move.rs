@@ -67,6 +67,13 @@ pub fn survey<'a>(
     let from = match Vec::from_iter(nodes)[..] {
         [only] => only,
         [] => {
+            if let Some(mirror) = group.iter().find_map(|one| state.volumes().mirror_of(&one.spec)) {
+                let [primary, standby] =
+                    [mirror.record.primary, mirror.record.standby].map(|node| state.node_name(node));
+                return Err(format!(
+                    "{target} has replicated volumes: to hand them over to {standby}, run skein node drain {primary}"
+                ));
+            }
             let limit = if moves_anonymous(state, to) {
                 ""
             } else {
@@ -87,7 +94,7 @@ pub fn survey<'a>(
         group.push(other);
     }
     let (mut replicas, mut volumes, mut users) = (Vec::new(), BTreeSet::new(), Vec::new());
-    for service in group {
+    for service in group.into_iter().filter(|one| state.volumes().mirror_of(&one.spec).is_none()) {
         let own = Vec::from_iter(replica_nodes(state, service, to).filter(|(_, node)| *node == from));
         let running =
             state.instances_of(service.id).filter(|one| one.node == Some(from) && one.occupies().is_some());
@@ -161,7 +168,9 @@ fn replica_nodes<'a>(
 ) -> impl Iterator<Item = ((ServiceId, Slot), NodeId)> {
     let mut slots = state.volumes().known_slots(service.id);
     slots.extend(state.volumes().data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
+    // The users of a mirror follow its primary instead.
     let has_data = !service.spec.mode.is_per_node()
+        && state.volumes().mirror_of(&service.spec).is_none()
         && (service.spec.data_mounts().next().is_some()
             || (service.owner.is_none() && moves_anonymous(state, to)));
     slots.into_iter().filter(move |_| has_data).filter_map(|slot| {

@@ -105,7 +105,7 @@ impl VolumePlanner {
     pub fn submit(&self, id: VolumeTaskId, work: VolumeWork, node: NodeId) -> Result<Transition, String> {
         let task = self.new_task(id, work, node);
         if let VolumeWork::Restore(restore) = &task.work {
-            self.check_restore(&task, restore)?;
+            self.other_primary(&task).map_or_else(|| self.check_restore(&task, restore), Err)?;
         }
         Ok(self.enter(&task, TaskStep::Queued, Vec::new()))
     }
@@ -259,11 +259,28 @@ impl VolumePlanner {
         if let Some(reason) = self.absent_node(&[task.node, source]).filter(|_| !awaits_boot) {
             return Some(reason);
         }
+        if let Some(reason) = self.other_primary(task) {
+            return Some(reason);
+        }
         let VolumeWork::Restore(restore) = &task.work else { return self.expected_origins(task).err() };
         let back = restore
             .lost
             .filter(|lost| liveness(*lost) == Some(Liveness::Ready) && task.step < TaskStep::Starting);
         back.map(|node| format!("{} is back online", self.state.node_name(node)))
+    }
+
+    /// Any other node would read or write an ordinary volume of the same name.
+    fn other_primary(&self, task: &VolumeTask) -> Option<String> {
+        let volumes = self.state.volumes();
+        let mirror = match &task.work {
+            VolumeWork::Extract { volumes: names, .. } => {
+                names.iter().find_map(|name| volumes.mirror_with(name))
+            }
+            work => volumes.mirror_of(&self.state.service(work.replica()?.0)?.spec),
+        };
+        let primary = mirror?.record.primary;
+        (primary != task.node)
+            .then(|| format!("its replicated volumes are on {}", self.state.node_name(primary)))
     }
 
     fn absent_node(&self, nodes: &[NodeId]) -> Option<String> {

@@ -8,7 +8,10 @@ use skein_common::{
     image::{login_secret, registry},
     service::Route,
 };
-use skein_master_state::{ClusterState, Command, CommandKind, access::AccessCommand, command::Actor};
+use skein_master_state::{
+    ClusterState, Command, CommandKind, access::AccessCommand, command::Actor,
+    storage::mirrors::protocol::paths::is_device_name,
+};
 use skein_proto::v1::{self, agent_service_server::AgentService, session_response::Message};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -23,6 +26,7 @@ use crate::{
     security::Security,
     sessions::{self, SESSION_QUEUE},
     status::{AccessError, CallError},
+    volumes::mirrors,
 };
 
 impl Api {
@@ -152,6 +156,22 @@ impl AgentService for Api {
             Status::permission_denied("this config is not used by any route or by any instance on this node")
         })?;
         Ok(Response::new(v1::FetchConfigResponse { content: content.to_vec().into() }))
+    }
+
+    async fn arbitrate_mirror(
+        &self,
+        request: Request<v1::ArbitrateMirrorRequest>,
+    ) -> RpcResult<v1::ArbitrateMirrorResponse> {
+        let v1::ArbitrateMirrorRequest { node_id, mirror, request } = request.into_inner();
+        check_node(&node_id)?;
+        self.leader.services().await.ok_or(CallError::NoLeader)?;
+        let parsed =
+            node_id.parse().ok().zip(serde_json::from_str(&request).ok()).filter(|_| is_device_name(&mirror));
+        let (node, request) = parsed.ok_or_else(|| Status::invalid_argument("the request is malformed"))?;
+        let response = mirrors::arbitrate(&self.store, (&mirror, node), request).await?;
+        let response =
+            serde_json::to_string(&response).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(v1::ArbitrateMirrorResponse { response }))
     }
 
     type ServeExecStream = ReceiverStream<Result<v1::ServeExecResponse, Status>>;

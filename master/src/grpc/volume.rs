@@ -19,8 +19,10 @@ use std::{pin::Pin, sync::Arc};
 
 use futures_util::{Stream, StreamExt as _};
 use skein_common::{Violations, service::is_volume_name};
+use skein_master_planner::mirrors;
 use skein_master_state::{
     ClusterState, Command, CommandKind, command::Actor, storage::data_locations::DataCommand,
+    storage::mirrors::MirrorCommand,
 };
 use skein_proto::v1::{
     self, volume_service_client::VolumeServiceClient, volume_service_server::VolumeService,
@@ -35,6 +37,7 @@ use super::{
     request::{
         forward_to_leader::{ServedBy, forwarded_stream_error, on_leader},
         read,
+        write::actor,
     },
 };
 use crate::{current_call, leadership::LeaderServices, status::CallError, volumes::VolumeError};
@@ -90,10 +93,19 @@ impl VolumeService for Api {
         request: Request<v1::RemoveVolumeRequest>,
     ) -> RpcResult<v1::RemoveVolumeResponse> {
         let leader = on_leader!(self, VolumeServiceClient::remove_volume(&request));
-        let v1::RemoveVolumeRequest { node, name } = request.into_inner();
+        let v1::RemoveVolumeRequest { node, name, all_copies } = request.into_inner();
         required(&[("node", &node), ("name", &name)])?;
         let state = self.present_state().await?;
         let node = read::node(&state, &node).map_err(CallError::from)?;
+        let mirror = state.volumes().mirror_with(&name);
+        if !all_copies && mirror.is_some_and(|mirror| mirror.record.primary == node.id) {
+            let on = &node.description.name;
+            return Err(CallError::from(VolumeError::Rejected(format!(
+                "{name} is replicated: to delete all its copies, add --all-copies; to free {on}, run skein node drain \
+                 {on}; to delete the original of a conversion, run docker volume rm {name} on {on}"
+            )))
+            .into());
+        }
         current_call::record_changed_object(|| format!("volume {name} on {}", node.description.name));
         leader.volumes.remove(node.id, name).await.map_err(CallError::from)?;
         Ok(Response::new(v1::RemoveVolumeResponse {}))
@@ -114,6 +126,32 @@ impl VolumeService for Api {
         let switch = Command::by(Actor::User, CommandKind::Data(DataCommand::Adopt(Vec::new())));
         self.store.adapt_to_cluster_level(switch).await.map_err(CallError::from)?;
         stream_from_leader!(self, request, move_volumes, copy::move_volumes)
+    }
+
+    async fn promote_volume(
+        &self,
+        request: Request<v1::PromoteVolumeRequest>,
+    ) -> RpcResult<v1::PromoteVolumeResponse> {
+        let v1::PromoteVolumeRequest { name, accept_data_loss } = request.into_inner();
+        required(&[("name", &name)])?;
+        if !accept_data_loss {
+            return Err(invalid(
+                "accept_data_loss",
+                "is required, because the remaining copy may lack writes",
+            )
+            .into());
+        }
+        let state = self.present_state().await?;
+        let rejected =
+            || VolumeError::Rejected(format!("{name} is not a replicated volume: see skein volume ls"));
+        let mirror = &state.volumes().mirror_with(&name).ok_or_else(|| CallError::from(rejected()))?.name;
+        current_call::record_changed_object(|| format!("volume {name}"));
+        let command =
+            Command::by(actor(&current_call::caller()), mirrors::command(mirror, MirrorCommand::Promote));
+        self.store.propose(command).await.map_err(CallError::from)?.outcome.map_err(CallError::from)?;
+        let state = self.present_state().await?;
+        let node = state.volumes().mirror(mirror).map(|mirror| state.node_name(mirror.record.primary));
+        Ok(Response::new(v1::PromoteVolumeResponse { node: node.unwrap_or_default() }))
     }
 
     async fn survey_storage(

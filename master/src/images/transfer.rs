@@ -72,7 +72,7 @@ impl LeaderImages {
         Ok(PushStep::Register { holders })
     }
 
-    /// Whether the node has an instance with this image, or is about to get one.
+    /// Whether the node has an instance with this image, is about to get one, or is its standby.
     #[must_use]
     pub fn may_fetch(&self, node: NodeId, reference: &str) -> bool {
         let state = self.store.snapshot();
@@ -83,7 +83,9 @@ impl LeaderImages {
             _ => &[],
         });
         let arriving = arriving.filter_map(|(id, _)| Some(&state.service(*id)?.spec));
-        placed.chain(arriving).any(|spec| spec.pushed_references().any(|own| own == reference))
+        let mirrors = state.volumes().mirrors().filter(|mirror| mirror.record.standby == node);
+        let waiting = mirrors.flat_map(|mirror| state.volumes().users_of(mirror)).map(|one| &one.spec);
+        placed.chain(arriving).chain(waiting).any(|spec| spec.pushed_references().any(|own| own == reference))
             || self.pulling.lock().contains(&(node, reference.to_owned()))
     }
 

@@ -45,6 +45,8 @@ pub(super) async fn exchange(
             .outcome?;
         state = context.store.snapshot();
     }
+    let mirrors = state.volumes().mirrors().filter(|mirror| mirror.copies.contains_key(&node));
+    answer.mirrors = mirrors.map(|mirror| (mirror.name.clone(), mirror.definition.minor.into())).collect();
     let node = state.node(node).filter(|_| takes_orders);
     answer.orders = node.map(|node| state.machine_orders(node, context.store.now()).into());
     Ok(answer)

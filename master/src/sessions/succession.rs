@@ -74,6 +74,7 @@ mod tests {
             extended_volume_tasks: true,
             surveys_storage: true,
             moves_volumes: true,
+            replicates_volumes: true,
             serves_logs: true,
             protocols: skein_proto::ProtocolRange::OURS,
             cluster_id: None,

@@ -121,6 +121,11 @@ impl VolumeStreams {
             let (node, why) = (name.to_owned(), why.to_string());
             VolumeError::Unreachable { node, why }
         };
+        let lacks =
+            |session: Arc<Mailbox>| !session.capabilities.supports(AgentCapability::ReplicatedVolumes);
+        if !task.replicated_paths.is_empty() && self.sessions.of(node).is_some_and(lacks) {
+            return Err(VolumeError::OldAgent { node: name.to_owned() });
+        }
         let ask = |session: &Mailbox, stream_id| session.ask_volume_task(v1::StartVolumeTask { stream_id });
         let requested = self.request(Some(node), ask).map_err(unreachable)?;
         let mut agent = AgentTask { node: name.to_owned(), ..requested.opened().await.map_err(unreachable)? };

@@ -78,10 +78,12 @@ impl LeaderVolumes {
                 }
             }
         };
-        stop.run_until_cancelled(futures_util::future::join3(
+        stop.run_until_cancelled(futures_util::future::join5(
             driving,
-            self.delete_expired(),
+            Box::pin(self.delete_expired()),
             Box::pin(self.finish_removals()),
+            Box::pin(self.replace_standbys()),
+            Box::pin(self.prepare_standbys()),
         ))
         .await;
     }

@@ -64,15 +64,26 @@ pub(super) fn host_paths(state: &ClusterState, work: &VolumeWork) -> Vec<v1::Hom
 impl LeaderVolumes {
     /// Omits the nodes that do not respond in time.
     pub async fn survey(&self, request: v1::SurveyStorageRequest) -> v1::SurveyStorageResponse {
-        let task = &Task::Survey(v1::SurveyNodeStorage { queries: request.queries });
+        let task = &Task::Survey(v1::SurveyNodeStorage {
+            queries: request.queries,
+            checks_replication: request.checks_replication,
+        });
         let query = |node_id: String| async move {
             let node = node_id.parse().ok()?;
             let _not_connected = self.reach(&[node]).await;
             let unsupported =
                 !self.streams.sessions.of(node)?.capabilities.supports(AgentCapability::StorageSurveys);
-            let found =
-                if unsupported { Vec::new() } else { self.query(node, task.clone()).await.ok()?.storage };
-            Some(v1::NodeStorage { node_id, found, unsupported })
+            let result = if unsupported {
+                v1::VolumeTaskResult::default()
+            } else {
+                self.query(node, task.clone()).await.ok()?
+            };
+            let old = || v1::ReplicationSupport {
+                problem: "the agent is older than 0.7 (upgrade it)".to_owned(),
+                free_mib: 0,
+            };
+            let replication = request.checks_replication.then(|| result.replication.unwrap_or_else(old));
+            Some(v1::NodeStorage { node_id, found: result.storage, unsupported, replication })
         };
         let queries = stream::iter(request.node_ids).map(|id| timeout(SURVEY_TIMEOUT, query(id)));
         let responses: Vec<_> = queries.buffer_unordered(CONCURRENT_SURVEYS).collect().await;
@@ -88,8 +99,13 @@ impl LeaderVolumes {
         }
         let queries =
             paths.into_iter().map(|source| v1::StorageQuery { source, ..Default::default() }).collect();
-        let survey =
-            self.survey(v1::SurveyStorageRequest { queries, node_ids: vec![node.to_string()] }).await;
+        let survey = self
+            .survey(v1::SurveyStorageRequest {
+                queries,
+                node_ids: vec![node.to_string()],
+                checks_replication: false,
+            })
+            .await;
         let node = state.node_name(node);
         let report = survey.nodes.first().ok_or_else(|| VolumeError::NotSurveyed { node: node.clone() })?;
         report.found.iter().find(|one| one.has_data).map_or(Ok(()), |taken| {

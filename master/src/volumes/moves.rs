@@ -8,7 +8,10 @@
 use skein_common::NodeId;
 use skein_master_state::{
     AgentCapability,
-    storage::volume_tasks::{MoveWork, TaskStep, VolumeTask},
+    storage::{
+        mirrors::{MirrorPhase, protocol::paths},
+        volume_tasks::{MoveWork, TaskStep, VolumeTask},
+    },
 };
 use skein_proto::v1::{self, volume_task::Task};
 
@@ -58,8 +61,10 @@ impl LeaderVolumes {
         }
         let (volumes, replaces) = (work.volumes.clone(), self.planner().replaces_stale_copy(task, work));
         let receive = Task::ReceiveVolumes(v1::ReceiveVolumes { volumes: volumes.clone(), replaces });
-        let destination = self.open_end(task.node, receive).await?;
-        let source = self.open_end(work.from, Task::SendVolumes(v1::SendVolumes { volumes })).await?;
+        let destination = self.open_end(task.node, receive, work, MirrorPhase::Joining).await?;
+        let source = self
+            .open_end(work.from, Task::SendVolumes(v1::SendVolumes { volumes }), work, MirrorPhase::Leaving)
+            .await?;
         let mut streams = MoveStreams { source, destination };
         let caught_up = streams.relay(on_progress).await?;
         self.moves.lock().insert(task.id, streams);
@@ -86,10 +91,22 @@ impl LeaderVolumes {
         Ok(())
     }
 
-    async fn open_end(&self, node: NodeId, task: Task) -> Result<AgentTask, VolumeError> {
+    /// In a conversion, this end uses the mirror's directories only if the volumes are in the phase `on_mirror`.
+    async fn open_end(
+        &self,
+        node: NodeId,
+        task: Task,
+        work: &MoveWork,
+        on_mirror: MirrorPhase,
+    ) -> Result<AgentTask, VolumeError> {
         self.check_mover(node).await?;
         let state = self.store.snapshot();
-        let task = v1::VolumeTask { repository: None, task: Some(task), homes: home_volumes(&state, node) };
+        let conversion = work.conversion.iter().filter(|one| one.phase == on_mirror);
+        let paths = conversion.flat_map(|one| {
+            work.volumes.iter().map(|name| (name.clone(), paths::content(&one.mirror, name)))
+        });
+        let (homes, replicated_paths) = (home_volumes(&state, node), paths.collect());
+        let task = v1::VolumeTask { repository: None, task: Some(task), homes, replicated_paths };
         self.streams.assign(node, &state.node_name(node), task).await
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: a volume that cannot be deleted now is reported and kept. It is never deleted later, when the stack may be
 //! using it again. A new leader repeats the deletions that have no verdict.
 
+use std::collections::BTreeMap;
 use std::{error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream};
@@ -69,8 +70,11 @@ impl LeaderVolumes {
             Err(error) => return vec![Err(error)],
         };
         let state = self.store.snapshot();
+        let own = state.volumes().mirrors().filter(|one| one.definition.stack == stack);
+        let replicated = BTreeMap::from_iter(own.flat_map(|one| one.definition.directories()));
         volumes.retain(|volume| {
-            removal.volumes.contains(&volume.name) && !belongs_to_others(&state, stack, node, &volume.name)
+            removal.volumes.contains(replicated.get(&volume.name).copied().unwrap_or(&volume.name))
+                && !belongs_to_others(&state, stack, node, &volume.name)
         });
         let (mut results, node_name) = (Vec::new(), state.node_name(node));
         for volume in volumes.iter().filter(|one| !one.left_behind) {

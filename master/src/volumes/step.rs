@@ -65,7 +65,12 @@ impl LeaderVolumes {
             .run(
                 node,
                 &name,
-                v1::VolumeTask { repository, task: Some(task), homes },
+                v1::VolumeTask {
+                    repository,
+                    task: Some(task),
+                    homes,
+                    replicated_paths: super::mirrors::replicated_paths(&state, node),
+                },
                 relay.as_ref(),
                 on_progress,
             )

@@ -48,7 +48,7 @@ use self::{
     jobs::{command_runs, scheduled_jobs},
     machines::{maintenance, node, pool},
     stacks::{deployment, removals, stack_commands},
-    volumes::{data_locations, volume_backups, volume_tasks},
+    volumes::{data_locations, mirrors, volume_backups, volume_tasks},
     workloads::{autoscale, completions, generation, history, rollout, service, sizing},
 };
 use crate::{
@@ -88,6 +88,7 @@ impl ClusterState {
         let outcome = step.dispatch(&command.kind);
         handover::end_stale(&mut step);
         stack_commands::advance(&mut step);
+        mirrors::settle(&mut step);
         let changes = last_of_each(step.changes);
         idempotent_requests::record(self, command, &outcome);
         AppliedCommand { outcome, changes }

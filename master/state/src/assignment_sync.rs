@@ -190,6 +190,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
     if desired > DesiredState::Run && instance.occupies().is_some() {
         container.stop_grace = state.stop_timeout(instance).unwrap_or(container.stop_grace);
     }
+    state.volumes().bind_mirrors(&mut container.mounts);
     if let Some(service) = service {
         container.pull =
             pull_policy(&container, service.scheduled_for.is_some() && service.purpose.is_none());

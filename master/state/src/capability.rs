@@ -248,6 +248,8 @@ pub enum AgentCapability {
     ClusterRepository,
     /// It sends and receives the volumes of a move.
     VolumeMoves,
+    /// Its volume tasks use the mirror's copy of a replicated volume. An earlier agent would use the stale original.
+    ReplicatedVolumes,
 }
 
 /// The capabilities that were released without a flag in `Hello`, and the releases 0.x that count as lacking them.

@@ -436,6 +436,7 @@ fn generation(
                 (restart.max_attempts, restart.window) = (spec.restart.max_attempts, spec.restart.window);
             }
             let mut container = names.container();
+            state.volumes().bind_mirrors(&mut container.mounts);
             state.volumes().bind_home_paths(&mut container.mounts, &service.spec, node.id);
             comparable(container) == comparable(assignment.container.clone())
                 && spec.resources == assignment.resources

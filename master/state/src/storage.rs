@@ -2,6 +2,7 @@
 
 pub mod backup_holders;
 pub mod data_locations;
+pub mod mirrors;
 pub mod operations;
 pub mod volume_backups;
 pub mod volume_tasks;

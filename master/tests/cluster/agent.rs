@@ -51,6 +51,7 @@ pub fn hello(number: u64) -> Hello {
         surveys_storage: false,
         serves_logs: false,
         moves_volumes: false,
+        replicates_volumes: false,
     }
 }
 

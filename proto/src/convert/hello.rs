@@ -37,12 +37,13 @@ pub struct Hello {
     pub surveys_storage: bool,
     pub serves_logs: bool,
     pub moves_volumes: bool,
+    pub replicates_volumes: bool,
 }
 
 mirror_checked! {
     Hello <=> v1::Hello {
         node_id, incarnation, term, instances, joins_parts, network, takes_token, runs_image_tasks,
-        runs_volume_tasks, extended_volume_tasks, surveys_storage, serves_logs, moves_volumes,
+        runs_volume_tasks, extended_volume_tasks, surveys_storage, serves_logs, moves_volumes, replicates_volumes,
     }
     to_wire(hello) {
         protocol: AGENT_PROTOCOL,

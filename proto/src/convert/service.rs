@@ -21,7 +21,7 @@ use skein_common::{
         ContainerOptions, ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DataPolicy, DisruptionBudget,
         HealthTest, Healthcheck, HostAccess, LoggingConfig, Mount, MountKind, MountOptions, PortPublishing,
         PortSpec, Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy,
-        ServiceAvailability, ServiceMode, ServiceSpec, SizingPolicy, Ulimit, UpdatePolicy,
+        ServiceAvailability, ServiceMode, ServiceSpec, SizingPolicy, Ulimit, UpdatePolicy, VolumeReplication,
     },
 };
 
@@ -95,13 +95,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             networking: super::networking::of_service(&mut reader, wire.networking.unwrap_or_default()),
             monitoring_interval: reader.duration("spec.monitoring_interval", wire.monitoring_interval),
             sizing: wire.sizing.map(|wire| Box::new(SizingPolicy::from(*wire))),
-            data: wire.data.map(|data| {
-                Box::new(DataPolicy {
-                    shared: data.shared.into_iter().collect(),
-                    disposable: data.disposable.into_iter().collect(),
-                    failover_after: reader.duration("spec.data.failover_after", data.failover_after),
-                })
-            }),
+            data: wire.data.map(|wire| Box::new(data_policy(&mut reader, wire))),
             backup: wire.backup.map(|wire| Box::new(backup_policy(&mut reader, *wire))),
             availability,
         };
@@ -121,6 +115,18 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             found.0.extend(others.collect::<Vec<FieldViolation>>());
         }
         found.into_result(spec)
+    }
+}
+
+fn data_policy(reader: &mut FieldReader<'_>, wire: v1::DataPolicy) -> DataPolicy {
+    let request = |(name, v1::VolumeReplication { replicated, size_bytes })| {
+        (name, VolumeReplication { replicated, size_bytes })
+    };
+    DataPolicy {
+        shared: wire.shared.into_iter().collect(),
+        disposable: wire.disposable.into_iter().collect(),
+        failover_after: reader.duration("spec.data.failover_after", wire.failover_after),
+        replication: wire.replication.into_iter().map(request).collect(),
     }
 }
 
@@ -323,6 +329,14 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
                 shared: data.shared.iter().cloned().collect(),
                 disposable: data.disposable.iter().cloned().collect(),
                 failover_after: data.failover_after.map(duration_to_wire),
+                replication: data
+                    .replication
+                    .clone()
+                    .into_iter()
+                    .map(|(name, VolumeReplication { replicated, size_bytes })| {
+                        (name, v1::VolumeReplication { replicated, size_bytes })
+                    })
+                    .collect(),
             }),
             backup: spec.backup.as_deref().map(|policy| Box::new(policy.into())),
             availability: match spec.availability {

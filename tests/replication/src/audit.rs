@@ -44,9 +44,9 @@ type Snapshot = (Vec<u64>, [Vec<u8>; 2]);
 fn snapshot(lab: &Lab) -> Outcome<Option<Snapshot>> {
     lab.settle()?;
     let record = lab.shared.masters.lock().record.clone();
-    let (primary, mount) = (lab.primary(), skein_storage::spec::mount_point("db"));
+    let (primary, mount) = (lab.primary(), skein_storage_protocol::paths::mount_point("db"));
     let acknowledged = lab.shared.ledger.lock().acknowledged.clone();
-    let before = lab.run(primary, &format!("fsfreeze --freeze {} && cat /proc/drbd", mount.display()))?;
+    let before = lab.run(primary, &format!("fsfreeze --freeze {mount} && cat /proc/drbd"))?;
     for n in 0..2 {
         // Empties the journal, which debugfs does not read.
         let checkpoint =
@@ -54,8 +54,8 @@ fn snapshot(lab: &Lab) -> Outcome<Option<Snapshot>> {
         lab.run(n, &format!("{checkpoint} && {CHECK_OTHER_DEVICES}"))?;
     }
     let copies = [extract_copy(0)?, extract_copy(1)?];
-    let after = lab.run(primary, &format!("cat /proc/drbd && fsfreeze --unfreeze {}", mount.display()))?;
-    if copies.iter().any(|copy| copy.len() as u64 != lab.setup.size_mib << 20) {
+    let after = lab.run(primary, &format!("cat /proc/drbd && fsfreeze --unfreeze {mount}"))?;
+    if copies.iter().any(|copy| copy.len() as u64 != lab.shared.masters.lock().size_mib << 20) {
         return Err(Failure::Inconclusive("cannot extract the copies".to_owned()));
     }
     let is_undisturbed = record.is_synced && lab.shared.masters.lock().record == record;

@@ -46,6 +46,9 @@ pub enum Fault {
     FarRollback,
     /// The primary is isolated while neither node's file system has a free block.
     FullDisks,
+    Growth,
+    /// A blank copy on another port takes the place of a standby that is still connected.
+    NewStandby,
 }
 
 use Fault::*;
@@ -53,13 +56,14 @@ use Role::*;
 
 /// Any combination of these must be survived.
 #[rustfmt::skip]
-const OVERLAPPING: [Fault; 19] = [
+const OVERLAPPING: [Fault; 20] = [
     PowerLoss(Primary), PowerLoss(Standby), Isolation(Primary), Isolation(Standby), Pause(Primary), Pause(Standby),
     Mute(Primary), Mute(Standby), LinkCut, Blackout, FalseVerdict, KilledHandler, LateCommands, KilledHelper(Primary),
-    KilledHelper(Standby), Handover, ClusterRestore, FailingHandler, FrozenFlush,
+    KilledHelper(Standby), Handover, ClusterRestore, FailingHandler, FrozenFlush, Growth,
 ];
 /// These damage a disk, so a second fault could destroy the other copy.
-const DESTRUCTIVE: [Fault; 5] = [DiskError(Primary), DiskError(Standby), Rollback, FarRollback, FullDisks];
+const DESTRUCTIVE: [Fault; 6] =
+    [DiskError(Primary), DiskError(Standby), Rollback, FarRollback, FullDisks, NewStandby];
 const HANDLER_PARAMETER: &str = "/sys/module/drbd/parameters/usermode_helper";
 
 /// Returns one fault, or up to three that overlap.
@@ -110,7 +114,7 @@ fn needs_repair(lab: &Lab, fault: Fault) -> bool {
             (0..2).any(|n| !lab.is_running(n) || lab.shared.switch.is_muted[n].load(Relaxed))
         }
         FalseVerdict => lab.shared.masters.lock().is_accused[primary],
-        LateCommands | Handover | ClusterRestore => false,
+        LateCommands | Handover | ClusterRestore | Growth => false,
         // The others need a guest that runs scripts.
         _ => true,
     }
@@ -136,6 +140,11 @@ fn inject(lab: &mut Lab, fault: Fault) -> Outcome {
         LinkCut => cut_link(lab),
         Blackout => lab.power_off(primary).and(lab.power_off(1 - primary))?,
         FalseVerdict => accuse(primary),
+        Growth => shared.masters.lock().size_mib += 4,
+        NewStandby => {
+            let mut masters = shared.masters.lock();
+            (masters.port, masters.is_replacing) = (masters.port + 1, true);
+        }
         KilledHandler => kill_handler(lab)?,
         FailingHandler => break_handler(lab)?,
         FrozenFlush => freeze_during_flush(lab)?,
@@ -207,12 +216,13 @@ fn break_handler(lab: &Lab) -> Outcome {
 
 fn freeze_during_flush(lab: &Lab) -> Outcome {
     lab.settle()?;
-    let (primary, mount) = (lab.primary(), skein_storage::spec::mount_point("db"));
+    let (primary, mount) = (lab.primary(), skein_storage_protocol::paths::mount_point("db"));
     let set_flush_ms = |delay| std::mem::replace(&mut lab.shared.nodes[primary].disk.lock().flush_ms, delay);
     let usual = set_flush_ms(1500);
     lab.shared.masters.lock().is_unreachable = [true; 2];
-    let flush = format!("dd if=/dev/null of={}/log conv=notrunc,fsync >/dev/null 2>&1", mount.display());
-    let ends = format!("ipv4:198.51.100.1{primary}:7800 ipv4:198.51.100.1{}:7800", 1 - primary);
+    let flush = format!("dd if=/dev/null of={mount}/log conv=notrunc,fsync >/dev/null 2>&1");
+    let port = lab.shared.masters.lock().port;
+    let ends = format!("ipv4:198.51.100.1{primary}:{port} ipv4:198.51.100.1{}:{port}", 1 - primary);
     lab.run(primary, &format!("{flush} & sleep 0.3; drbdsetup-84 disconnect {ends} --force"))?;
     set_flush_ms(usual);
     let_run(3000);

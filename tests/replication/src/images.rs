@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-use skein_storage::spec::Spec;
+use skein_storage_protocol::Spec;
 
 pub struct Setup {
     /// Cargo's target directory.
@@ -13,7 +13,7 @@ pub struct Setup {
     pub size_mib: u64,
     /// The guests have PostgreSQL, more memory, and the host's clock.
     pub is_benchmark: bool,
-    /// If this is false, the helper does not know the writer's cgroup, to show that the rig notices.
+    /// If this is false, the writer is no container, so the helper does not kill it. That shows that the rig notices.
     pub kills_writers: bool,
 }
 
@@ -38,16 +38,11 @@ pub fn shell(script: &str, argument: &Path) -> io::Result<String> {
 pub fn create(setup: &Setup) -> io::Result<()> {
     fs::create_dir("rig")?;
     for node in 0..2 {
-        let address = |node: u8| std::net::SocketAddrV4::new([198, 51, 100, 10 + node].into(), 7800);
-        let spec = Spec {
-            node: node.to_string(),
-            size_mib: setup.size_mib,
-            minor: 0,
-            address: address(node),
-            peer_address: address(1 - node),
-            writers: setup.kills_writers.then(|| "writers".to_owned()).into_iter().collect(),
-        };
+        let spec = Spec { node: node.to_string(), minor: 0 };
         fs::write(format!("rig/spec{node}"), serde_json::to_vec(&spec)?)?;
+    }
+    if !setup.kills_writers {
+        fs::write("rig/unconfined", "")?;
     }
     shell(
         "cp \"$1\"/boot \"$1\"/pgbench rig; cc -o rig/reseed \"$1\"/reseed.c",

@@ -77,7 +77,7 @@ impl Lab {
         let shared = Arc::new(Shared {
             nodes: [node(0)?, node(1)?],
             switch: Switch::new()?,
-            masters: Mutex::new(Masters::new()),
+            masters: Mutex::new(Masters::new(setup.size_mib)),
             ledger: Mutex::default(),
             is_bursting: false.into(),
             is_writing: true.into(),

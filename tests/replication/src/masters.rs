@@ -1,7 +1,9 @@
 //! Stands in for the masters: the real record and commands, behind a lock instead of Raft.
 
+use std::net::{Ipv4Addr, SocketAddrV4};
+
 use skein_storage::arbiter::{Request, Response};
-use skein_storage_protocol::{Command, Pair, PeerStatus, Record, View};
+use skein_storage_protocol::{Command, CopyStatus, Layout, Pair, PeerStatus, Record, View};
 
 pub struct Masters {
     pub record: Record<String>,
@@ -17,10 +19,15 @@ pub struct Masters {
     pub delayed: Option<Vec<(usize, Command)>>,
     /// Confirms `GoAlone` without committing it, to show that the rig notices.
     pub is_gate_open: bool,
+    pub size_mib: u64,
+    pub copies: [CopyStatus; 2],
+    pub port: u16,
+    /// The standby deletes its copy, and then plays the third node.
+    pub is_replacing: bool,
 }
 
 impl Masters {
-    pub fn new() -> Self {
+    pub fn new(size_mib: u64) -> Self {
         Self {
             record: Record::new("0".to_owned(), "1".to_owned()),
             term: 0,
@@ -31,6 +38,10 @@ impl Masters {
             restore: None,
             delayed: None,
             is_gate_open: false,
+            size_mib,
+            copies: Default::default(),
+            port: 61000,
+            is_replacing: false,
         }
     }
 
@@ -44,7 +55,10 @@ impl Masters {
             [self.reports[self.primary()], self.reports[1 - self.primary()]]
                 == [primary, standby].map(PeerStatus::Attached)
         };
-        let is_idle = self.restore.is_none() && self.leaving.is_none();
+        let is_idle = self.restore.is_none()
+            && self.leaving.is_none()
+            && !self.is_replacing
+            && self.copies.iter().all(|copy| copy.size_mib == self.size_mib);
         (is_idle && self.record.synced().is_some_and(is_current)).then_some(self.record.epoch)
     }
 
@@ -54,9 +68,19 @@ impl Masters {
                 Response::Committed
             }
             _ if self.is_unreachable[node] => Response::Unavailable,
-            Request::Report { attachment, stored } => {
-                self.reports[node] = attachment.map_or(PeerStatus::Detached, PeerStatus::Attached);
-                self.view(node, stored).map_or(Response::Unavailable, Response::View)
+            Request::Report { status, stored } => {
+                self.reports[node] = status.attachment.map_or(PeerStatus::Detached, PeerStatus::Attached);
+                self.copies[node] = status;
+                let standby = 1 - self.primary();
+                if self.is_replacing && !self.copies[standby].exists {
+                    self.record =
+                        self.record.with_standby(standby.to_string()).unwrap_or(self.record.clone());
+                    self.is_replacing = false;
+                }
+                let Some(view) = self.view(node, stored.map(|stored| stored.record)) else {
+                    return Response::Unavailable;
+                };
+                Response::Orders { view, layout: self.layout(node), definition: String::new() }
             }
             Request::Propose(command) => match &mut self.delayed {
                 Some(commands) => {
@@ -65,6 +89,18 @@ impl Masters {
                 }
                 None => self.commit(node, command),
             },
+        }
+    }
+
+    fn layout(&self, node: usize) -> Layout {
+        let address =
+            |node: usize| SocketAddrV4::new([198, 51, 100, 10 + u8::from(node == 1)].into(), self.port);
+        let nowhere = SocketAddrV4::new(Ipv4Addr::LOCALHOST, self.port);
+        Layout {
+            size_mib: self.size_mib,
+            address: address(node),
+            peer_address: if self.is_replacing { nowhere } else { address(1 - node) },
+            is_obsolete: self.is_replacing && node != self.primary() && !self.record.is_synced,
         }
     }
 
@@ -92,7 +128,7 @@ impl Masters {
 
     fn replace(&mut self, record: Record<String>) {
         if record.primary != self.record.primary {
-            (self.term, self.leaving) = (self.term + 1, None);
+            (self.term, self.leaving, self.is_replacing) = (self.term + 1, None, false);
         }
         self.record = record;
     }

@@ -80,7 +80,7 @@ fn write_pass(lab: &Lab, pass: u64) -> Outcome<Option<Duration>> {
     };
     let mut clock = GuestClock::start();
     let mut scripts = [
-        lab.spawn(lab.primary(), &fill(&skein_storage::spec::mount_point("db").display().to_string())),
+        lab.spawn(lab.primary(), &fill(&skein_storage_protocol::paths::mount_point("db"))),
         lab.spawn(0, &fill("/var/lib/skein-storage")),
         lab.spawn(1, &fill("/var/lib/skein-storage")),
     ];

@@ -1,57 +1,107 @@
 //! A virtual machine with Debian 13 and its own kernel, on the switch of the test's machines.
 //!
-//! qemu emulates its processor, so it does not need KVM and is slow. `guest.sh` builds its disk, which never changes.
+//! qemu emulates its processor, so it does not need KVM and is slow. Its disk is a copy of the one that `guest.sh` builds.
 
-use std::{path::Path, process::Stdio, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
     process::{Child, Command},
+    sync::Mutex,
     time::timeout,
 };
 
 use super::{MachineSet, switch::ip};
 use crate::{tools, wait};
 
-const SHELL: &str = "10.0.0.9:23";
-const LIMIT: Duration = Duration::from_mins(10);
+const LIMIT: Duration = Duration::from_mins(15);
 
 /// Dropping it cuts the power.
 #[derive(Debug)]
 pub struct Guest {
-    _qemu: Child,
+    machines: MachineSet,
+    name: String,
+    number: u8,
+    archive: PathBuf,
+    qemu: Mutex<Option<Child>>,
 }
 
 impl Guest {
-    /// Boots the guest, and unpacks a tar archive into its `/root`.
-    pub async fn boot(machines: &MachineSet, archive: &Path) -> Result<Self> {
-        ip("tuntap add guest mode tap")?;
-        ip(&format!("link set guest master {} up", machines.0.bridge()))?;
-        let mut qemu = Command::new("setpriv");
-        qemu.args(
-            "--pdeathsig KILL qemu-system-x86_64 -m 1536 -nodefaults -display none -snapshot".split(' '),
-        )
-        .args("-kernel vmlinuz -initrd initrd.img -drive file=disk,format=raw,if=virtio".split(' '))
-        .args(["-drive", &format!("file={},format=raw,if=virtio", archive.display())])
-        .args([
-            "-append",
-            "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 no_timer_check mitigations=off",
-        ])
-        .args(["-nic", "tap,ifname=guest,script=no,downscript=no,model=virtio-net-pci"])
-        .args(["-serial", &format!("file:{}/guest", machines.0.logs().display())]);
-        qemu.current_dir(tools::unpacked("debian-13", "guest")?).stdin(Stdio::null()).kill_on_drop(true);
-        let guest = Self { _qemu: qemu.spawn().context("start qemu")? };
-        let connect = async || TcpStream::connect(SHELL).await.map_err(|error| error.to_string());
-        wait::until("the guest boots", LIMIT, connect).await?;
+    /// Boots a new guest whose address ends in `number`, 8 or 9, and unpacks a tar archive into its `/root`.
+    pub async fn start(machines: &MachineSet, name: &str, number: u8, archive: &Path) -> Result<Self> {
+        let (machines, name, archive) = (machines.clone(), name.to_owned(), archive.to_owned());
+        let guest = Self { machines, name, number, archive, qemu: Mutex::default() };
+        let image = tools::unpacked("debian-13", "guest")?.join("disk");
+        ensure!(
+            Command::new("cp").args([image, guest.disk()]).status().await?.success(),
+            "cannot copy the disk"
+        );
+        ip(&format!("tuntap add guest{number} mode tap"))?;
+        guest.plug()?;
+        guest.boot().await?;
         guest.run("tar -xf /dev/vdb").await?;
         Ok(guest)
     }
 
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn disk(&self) -> PathBuf {
+        self.machines.0.directory.join(format!("{}.disk", self.name))
+    }
+
+    async fn shell(&self) -> Result<TcpStream> {
+        Ok(TcpStream::connect(format!("10.0.0.{}:23", self.number)).await?)
+    }
+
+    /// Returns when the guest accepts commands.
+    pub async fn boot(&self) -> Result<()> {
+        let Self { name, number, .. } = self;
+        let kernel = "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 no_timer_check mitigations=off";
+        let nic = format!(
+            "tap,ifname=guest{number},script=no,downscript=no,model=virtio-net-pci,mac=02:00:0a:00:00:0{number}"
+        );
+        let mut qemu = Command::new("setpriv");
+        qemu.args("--pdeathsig KILL qemu-system-x86_64 -m 1536 -nodefaults -display none".split(' '))
+            .args("-kernel vmlinuz -initrd initrd.img -serial chardev:log".split(' '))
+            // The host's page cache outlives the guest, so a sync does not have to reach the host's disk.
+            .args(["-drive", &format!("file={},format=raw,if=virtio,cache=unsafe", self.disk().display())])
+            .args(["-drive", &format!("file={},format=raw,if=virtio,readonly=on", self.archive.display())])
+            .args(["-append", &format!("{kernel} systemd.hostname={name}"), "-nic", &nic])
+            .args([
+                "-chardev",
+                &format!("file,id=log,append=on,path={}/{name}", self.machines.0.logs().display()),
+            ]);
+        qemu.current_dir(tools::unpacked("debian-13", "guest")?).stdin(Stdio::null()).kill_on_drop(true);
+        *self.qemu.lock().await = Some(qemu.spawn().context("start qemu")?);
+        let connect = async || self.shell().await.map(drop).map_err(|error| error.to_string());
+        wait::until("the guest boots", LIMIT, connect).await
+    }
+
+    /// The writes in the guest's memory are lost.
+    pub async fn power_off(&self) -> Result<()> {
+        Ok(self.qemu.lock().await.take().context("the guest is off")?.kill().await?)
+    }
+
+    pub fn unplug(&self) -> Result<()> {
+        ip(&format!("link set guest{} nomaster", self.number))
+    }
+
+    pub fn plug(&self) -> Result<()> {
+        ip(&format!("link set guest{} master {} up", self.number, self.machines.0.bridge()))
+    }
+
     /// Runs a shell script as root, and returns both of its outputs. The script stops at the first failing command.
     pub async fn run(&self, script: &str) -> Result<String> {
-        let (mut shell, mut output) = (TcpStream::connect(SHELL).await?, String::new());
+        let (mut shell, mut output) = (self.shell().await?, String::new());
         shell.write_all(format!("(set -e; cd\n{script}\n) </dev/null 2>&1; echo exit $?").as_bytes()).await?;
         shell.shutdown().await?;
         timeout(LIMIT, shell.read_to_string(&mut output))

@@ -12,18 +12,21 @@ cd "$2"
 mmdebstrap --quiet --variant=apt --keyring=/usr/share/keyrings/debian-archive-keyring.gpg --dpkgopt=force-unsafe-io \
     --include=linux-image-cloud-amd64,systemd-sysv,systemd-resolved,dbus,apparmor \
     --include=docker.io,docker-cli,nftables,iproute2,procps,netbase,libnss-myhostname,libnss-resolve \
+    --include=drbd-utils,e2fsprogs \
     trixie tree "$mirror"
 
 add() { install -D -m 644 /dev/stdin "tree/etc/$1"; }
-add hostname <<<guest
+add hostname </dev/null
 add machine-id </dev/null
-add systemd/network/switch.network <<'END'
+for number in 8 9; do
+    add "systemd/network/switch-$number.network" <<END
 [Match]
-Name=eth0
+MACAddress=02:00:0a:00:00:0$number
 [Network]
-Address=10.0.0.9/24
+Address=10.0.0.$number/24
 Gateway=10.0.0.254
 END
+done
 # The guest's only network is the test's private switch, so its shell does not need authentication.
 add systemd/system/test-shell.socket <<'END'
 [Socket]
@@ -42,6 +45,7 @@ systemctl --quiet --root tree enable systemd-networkd nftables test-shell.socket
 # Docker loads its own AppArmor profile. The others take minutes to compile under emulation.
 systemctl --quiet --root tree mask apparmor.service timers.target
 
+find tree/usr/lib/modules -name 'drbd.ko*' | grep -q .
 cp -L tree/vmlinuz tree/initrd.img .
 mkfs.ext4 -q -d tree disk 8G >/dev/null
 rm -rf --one-file-system tree

@@ -2,8 +2,8 @@
 # Runs on a test machine, whose address is in $address. Installs what the package installs, but links to the binaries
 # instead of copying them, and sets the machine's name and address.
 
-ln -sf /opt/skein/skein{,-master,-agent,-volumes} /usr/bin/
-cp /opt/packaging/*.{service,socket,slice,timer} /usr/lib/systemd/system/
+ln -sf /opt/skein/skein{,-master,-agent,-volumes,-storage} /usr/bin/
+cp /opt/packaging/*.{service,socket,slice,timer,path} /usr/lib/systemd/system/
 systemd-sysusers /opt/packaging/sysusers.conf
 mkdir -p /etc/skein /etc/systemd/system/skein-.service.d
 sed -e "s/^name = .*/name = \"$HOSTNAME\"/" -e "s/^#address = .*/address = \"$address\"/" \
@@ -20,4 +20,6 @@ EnvironmentFile=/etc/default/skein
 EnvironmentFile=-/etc/default/%N
 RestartPreventExitStatus=SIGKILL
 END
+# Its output is its response.
+install -D -m 644 /dev/null /etc/systemd/system/skein-storage-check@.service.d/test.conf
 sync -f /

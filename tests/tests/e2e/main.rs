@@ -35,6 +35,7 @@ mod outages;
 mod pools;
 mod postgres;
 mod projects;
+mod replicated;
 #[path = "../../../agent/volumes/tests/process/s3_server.rs"]
 mod s3_server;
 mod security;
@@ -191,6 +192,12 @@ fn data_tests() -> Vec<MachineTest> {
         data::a_lost_node_treats_mounts_as_documented,
         data::backups_cover_all_writers_and_notice_a_deleted_volume,
         moves::servers_are_drained_and_retired_without_losing_a_write,
+        replicated::the_standby_takes_over_and_a_third_node_replaces_a_lost_one,
+        replicated::a_volume_is_converted_grown_restored_and_converted_back,
+        replicated::a_directory_becomes_a_volume_that_only_down_with_volumes_deletes,
+        replicated::an_outdated_standby_is_promoted_only_on_request,
+        replicated::all_servers_are_rebooted_with_a_current_copy_on_another,
+        replicated::a_restored_cluster_follows_the_records_of_the_nodes,
         postgres::a_database_fails_over_with_all_rows_of_its_backup,
         postgres::a_dependent_waits_until_the_database_has_initialized,
         backup_holders::backups_survive_full_disks_and_a_deleted_copy,
@@ -291,7 +298,10 @@ fn slow_tests() -> Vec<MachineTest> {
         install::setup::setup_mistakes_are_rejected_or_explained,
     ];
     if cfg!(target_arch = "x86_64") {
-        tests.extend(tests![network::routed::guest::the_package_and_the_tarball_run_stacks_on_debian_13]);
+        tests.extend(tests![
+            network::routed::guest::the_package_and_the_tarball_run_stacks_on_debian_13,
+            replicated::guests::three_databases_keep_every_row_on_real_drbd,
+        ]);
     }
     for file in console::SLOW {
         let run = async move || console::run(&[file], &["sample", "postgres"]).await;

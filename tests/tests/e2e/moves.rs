@@ -25,7 +25,7 @@ use crate::postgres::connect;
 
 const LIMIT: Duration = Duration::from_secs(90);
 /// The database writes the uploads, so that one acknowledgment covers a row and a file in another volume.
-const SHOP: &str = "x-skein: { availability: high }
+pub const SHOP: &str = "x-skein: { availability: high }
 services:
   db:
     image: skein-postgres:v1
@@ -54,7 +54,7 @@ END
 touch closed; chmod +x gated; mount --bind gated /opt/skein/skein-volumes"#;
 
 /// Writes numbered orders through any server, and remembers those that were acknowledged.
-struct Customer {
+pub struct Customer {
     is_done: Arc<AtomicBool>,
     task: JoinHandle<Vec<u32>>,
 }
@@ -90,7 +90,7 @@ impl Customer {
         Self { is_done, task }
     }
 
-    async fn check(self, address: &str) -> Result<()> {
+    pub async fn check(self, address: &str) -> Result<()> {
         self.is_done.store(true, Relaxed);
         let acknowledged = self.task.await?;
         let numbers = Vec::from_iter(acknowledged.iter().map(u32::to_string)).join(",");
@@ -109,22 +109,22 @@ impl Customer {
 
 async fn open_shop(masters: usize, agents: usize) -> Result<(Deployment, Customer)> {
     let cluster = Deployment::start(masters, agents, &DeploymentSetup::default()).await?;
-    let customer = deploy_shop(&cluster, &[]).await?;
+    let customer = deploy_shop(&cluster, SHOP, &[]).await?;
     Ok((cluster, customer))
 }
 
 /// The customer also tries the `future` servers.
-async fn deploy_shop(cluster: &Deployment, future: &[Machine]) -> Result<Customer> {
+pub async fn deploy_shop(cluster: &Deployment, file: &str, future: &[Machine]) -> Result<Customer> {
     let servers = Vec::from_iter(cluster.agents.iter().map(|agent| &agent.machine).chain(future));
     try_join_all(servers.iter().map(|server| server.load_images("postgres"))).await?;
-    cluster.deploy("shop", SHOP).await?;
+    cluster.deploy("shop", file).await?;
     let addresses = Vec::from_iter(servers.iter().map(|server| format!("{}:5432", server.address())));
     connect(&addresses[0]).await?.ask("CREATE TABLE orders (number int PRIMARY KEY)").await?;
     Ok(Customer::start(addresses))
 }
 
 /// Waits until the customer has placed another order, and returns the node of the database.
-async fn serving_node(cluster: &Deployment) -> Result<String> {
+pub async fn serving_node(cluster: &Deployment) -> Result<String> {
     let node = cluster.ready("shop_db", 1, LIMIT).await?.first().context("an instance")?.node_name.clone();
     let web = cluster.ready("shop_web", 1, LIMIT).await?;
     ensure!(web.iter().all(|one| one.node_name == node), "web is not next to its uploads on {node}");
@@ -143,12 +143,12 @@ async fn another_order(address: &str) -> Result<()> {
     .await
 }
 
-fn address_of(cluster: &Deployment, node: &str) -> Result<String> {
+pub fn address_of(cluster: &Deployment, node: &str) -> Result<String> {
     let position = cluster.agents.iter().position(|agent| agent.name() == node).context("a node")?;
     Ok(format!("{}:5432", cluster.ingresses()[position]))
 }
 
-async fn shows(machine: &Machine, command: &str, text: &str) -> Result<()> {
+pub async fn shows(machine: &Machine, command: &str, text: &str) -> Result<()> {
     wait::until(text, LIMIT, async || {
         let output = machine.run(command).await.map_err(|error| format!("{error:#}"))?;
         wait::expect(output.contains(text), || output.clone())
@@ -184,7 +184,7 @@ pub async fn all_servers_are_replaced_in_turn_without_losing_a_write() -> Result
     let names = [4, 5, 6].map(|number| (format!("n{number}"), number));
     let successors =
         try_join_all(names.iter().map(|(name, number)| cluster.machines.add(name, *number))).await?;
-    let customer = deploy_shop(&cluster, &successors).await?;
+    let customer = deploy_shop(&cluster, SHOP, &successors).await?;
     let mut remaining = Vec::from_iter(cluster.agents.iter().map(|agent| &agent.machine));
     let mut moves = 0;
     for new in &successors {

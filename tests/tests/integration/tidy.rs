@@ -88,7 +88,11 @@ fn pure_cores_have_no_io_dependencies() {
         // on their arguments.
         ("common/Cargo.toml", &["croner", "imbl", "ipnet", "jiff", "regex-lite", "serde", "thiserror"][..]),
         ("common/msgpack/Cargo.toml", &["rmp", "rmp-serde", "serde"]),
-        ("master/state/Cargo.toml", &["skein-common", "serde", "imbl", "skein-msgpack", "thiserror"]),
+        ("agent/storage/protocol/Cargo.toml", &["serde"]),
+        (
+            "master/state/Cargo.toml",
+            &["skein-common", "skein-storage-protocol", "serde", "imbl", "skein-msgpack", "thiserror"],
+        ),
         ("master/planner/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/autoscaler/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/metrics/Cargo.toml", &["skein-common", "skein-master-state", "thiserror"]),

@@ -52,6 +52,13 @@ impl AgentService for EchoService {
         Err(Status::unimplemented("not here"))
     }
 
+    async fn arbitrate_mirror(
+        &self,
+        _: Call<v1::ArbitrateMirrorRequest>,
+    ) -> Result<Response<v1::ArbitrateMirrorResponse>, Status> {
+        Err(Status::unimplemented("not here"))
+    }
+
     /// Client streaming.
     async fn push_logs(
         &self,

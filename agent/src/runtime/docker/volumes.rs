@@ -1,6 +1,7 @@
 //! Implements [`VolumeRuntime`] for Docker: manages volumes and pauses containers. The trait's invariants apply.
 
 pub(super) mod anonymous_volumes;
+mod image_files;
 pub(super) mod volume_watch;
 mod written_volumes;
 
@@ -18,9 +19,10 @@ use bollard::{
     query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
 use skein_agent_core::storage::foreign_writers::{ForeignContainer, ForeignMount};
+use skein_common::service::Mount;
 
 use super::{
-    super::{ContainerIdentity, Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
+    super::{ContainerConfig, ContainerIdentity, Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
     DockerRuntime, labels,
 };
 
@@ -157,6 +159,10 @@ impl VolumeRuntime for DockerRuntime {
         let mut labels = labels::of_volume(owner, None);
         labels::write_origin(&mut labels, user);
         self.create_labeled_volume(name, labels).await
+    }
+
+    async fn fill_directory(&self, config: &ContainerConfig, mount: &Mount) -> Result<(), RuntimeError> {
+        self.fill_from_image(config, mount).await
     }
 
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError> {

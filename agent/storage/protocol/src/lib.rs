@@ -5,8 +5,11 @@
 
 mod decision;
 mod device;
+mod exchange;
+pub mod paths;
 mod record;
 
 pub use decision::{Action, Observation, PeerStatus, View, decide};
 pub use device::{Device, Disk, Link};
+pub use exchange::{CopyStatus, Layout, Progress, Request, Response, Spec, Stored, Support};
 pub use record::{Attachment, Command, Pair, Record, Rejection};

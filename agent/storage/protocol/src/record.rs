@@ -97,7 +97,27 @@ impl<N: Clone + PartialEq> Record<N> {
     /// stored. The backup's own record may predate any number of failovers.
     pub fn restored(first: &Self, second: &Self) -> Self {
         let latest = if first.epoch >= second.epoch { first } else { second };
-        Self { epoch: latest.epoch + RESTORE_GAP, verified: None, is_synced: false, ..latest.clone() }
+        // A volume that was never mounted must still be formatted.
+        let epoch = if latest.epoch == 0 { 0 } else { latest.epoch + RESTORE_GAP };
+        Self { epoch, verified: None, is_synced: false, ..latest.clone() }
+    }
+
+    /// Rule 10: returns `None` until the primary has gone alone, because only then is its copy known to be complete.
+    pub fn with_standby(&self, standby: N) -> Option<Self> {
+        // No node draws this attachment, so the copies are compared again, even if an earlier standby returns.
+        let verified = self.verified.map(|pair| Pair { standby: Attachment(0), ..pair });
+        (!self.is_synced && self.epoch > 0).then(|| Self {
+            epoch: self.epoch + 1,
+            standby,
+            verified,
+            ..self.clone()
+        })
+    }
+
+    /// Makes `node` the primary on a user's word. The writes that its copy lacks are lost.
+    pub fn promoted(&self, node: &N) -> Self {
+        let standby = if *node == self.primary { &self.standby } else { &self.primary };
+        Self { epoch: self.epoch + RESTORE_GAP, ..Self::new(node.clone(), standby.clone()) }
     }
 }
 
@@ -125,6 +145,16 @@ mod tests {
         let alone = Record { is_synced: false, ..SYNCED };
         assert_eq!(alone.apply(&'b', TAKE_OVER), Err(Rejection::NotSynced));
         assert_eq!(alone.apply(&'a', Command::HandOver { epoch: 5 }), Err(Rejection::NotSynced));
+    }
+
+    #[test]
+    fn a_new_standby_inherits_nothing_from_the_old_one() {
+        assert_eq!(SYNCED.with_standby('c'), None);
+        let alone = SYNCED.apply(&'a', Command::GoAlone).unwrap();
+        let replaced = alone.with_standby('c').unwrap();
+        let late = Command::InSync { epoch: alone.epoch, pair: PAIR };
+        assert_eq!(replaced.apply(&'a', late), Err(Rejection::StaleEpoch));
+        assert_eq!(replaced.verified.map(|pair| (pair.primary, pair == PAIR)), Some((PAIR.primary, false)));
     }
 
     #[test]

@@ -43,10 +43,12 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     rename(&temporary, path)
 }
 
+pub fn remove_directory(path: &str) -> io::Result<()> {
+    if Path::new(path).try_exists()? { fs::remove_dir_all(path) } else { Ok(()) }
+}
+
 pub fn recreate_directory(path: &str) -> io::Result<()> {
-    if Path::new(path).try_exists()? {
-        fs::remove_dir_all(path)?;
-    }
+    remove_directory(path)?;
     // The image in it contains every file of the volume, whatever its permissions.
     DirBuilder::new().mode(0o700).create(path)
 }

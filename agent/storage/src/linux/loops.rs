@@ -26,6 +26,13 @@ fn attribute(device: &str, name: &str) -> String {
     format!("{}/{name}", device.replacen("/dev/", "/sys/block/", 1))
 }
 
+/// Works for any block device.
+pub fn size_mib(device: &str) -> io::Result<u64> {
+    let sectors: u64 =
+        fs::read_to_string(attribute(device, "size"))?.trim().parse().map_err(io::Error::other)?;
+    Ok(sectors >> 11)
+}
+
 pub fn is_held_by(file: &str, holder: &str) -> io::Result<bool> {
     find(file)?
         .map_or(Ok(false), |device| Path::new(&attribute(&device, "holders")).join(holder).try_exists())

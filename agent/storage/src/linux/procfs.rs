@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddrV4;
 use std::path::Path;
 
-use skein_storage_protocol::{Attachment, Device, Disk, Link};
+use skein_storage_protocol::{Attachment, Device, Disk, Link, Progress};
 
 /// The version in mainline Linux. The rules depend on details of its behavior, so run the gate before adding another.
 const TESTED_VERSION: &str = "8.4.11";
@@ -39,6 +39,15 @@ pub fn device(status: &str, minor: u32) -> io::Result<Option<Device>> {
     let Some(states) = lines.next().filter(|line| !line.ends_with("Unconfigured")) else { return Ok(None) };
     let device = parse_device(states, lines.next().unwrap_or_default());
     device.map(Some).ok_or_else(|| io::Error::other(format!("unexpected line in /proc/drbd: {states}")))
+}
+
+/// Rounds down to a multiple of 5%. The third line of a device looks like `[==>....] sync'ed: 17.3% (53/64)M`.
+pub fn progress(status: &str, minor: u32) -> Option<Progress> {
+    let prefix = format!("{minor}: cs:");
+    let line = status.lines().skip_while(|line| !line.trim_start().starts_with(&prefix)).nth(2)?;
+    let percent =
+        |label| line.split_once(label)?.1.split('.').next()?.trim().parse::<u8>().ok().map(|n| n / 5 * 5);
+    percent("sync'ed:").map(Progress::Copying).or_else(|| percent("verified:").map(Progress::Comparing))
 }
 
 fn parse_device(states: &str, counters: &str) -> Option<Device> {
@@ -116,6 +125,14 @@ mod tests {
 12: cs:Ahead ro:Primary/Secondary ds:UpToDate/UpToDate A r-----
     ns:0 nr:8 dw:8 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:f oos:0
 ";
+
+    #[test]
+    fn progress_belongs_to_its_own_device() {
+        let status = " 1: cs:Connected\n ns:0\n 2: cs:SyncSource\n ns:0\n\t[==>....] sync'ed: 17.3% (53/64)M\n \
+                      3: cs:VerifyS\n ns:0\n\t[>......] verified:  4.0% (62/64)M\n";
+        let expected = [None, Some(Progress::Copying(15)), Some(Progress::Comparing(0)), None];
+        assert_eq!([1, 2, 3, 4].map(|minor| progress(status, minor)), expected);
+    }
 
     #[test]
     fn untested_versions_are_rejected() {

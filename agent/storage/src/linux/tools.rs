@@ -1,4 +1,4 @@
-//! Runs external commands. A command line is split at spaces; specs are validated so that no argument contains one.
+//! Runs external commands. A command line is split at spaces; no argument contains one.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -30,22 +30,27 @@ impl Tools {
         check(line, &spawn(line, stdin)?.wait_with_output()?)
     }
 
-    /// Leaves the command running if it blocks, because only this thread can thaw the device that it waits for.
-    pub fn run_briefly(&mut self, line: &str) -> io::Result<()> {
+    /// Leaves the command running if it blocks, because only this thread can thaw the device that it waits for. Returns
+    /// whether it has finished.
+    pub fn run_briefly(&mut self, line: &str) -> io::Result<bool> {
         self.blocked.retain(|_, child| matches!(child.try_wait(), Ok(None)));
         if self.blocked.contains_key(line) {
-            return Ok(());
+            return Ok(false);
         }
         let (mut child, start) = (spawn(line, Stdio::null())?, Instant::now());
         while start.elapsed() < BRIEF {
             if child.try_wait()?.is_some() {
-                return check(line, &child.wait_with_output()?);
+                return check(line, &child.wait_with_output()?).map(|()| true);
             }
             thread::sleep(Duration::from_millis(20));
         }
         self.blocked.insert(line.to_owned(), child);
-        Ok(())
+        Ok(false)
     }
+}
+
+pub fn exists(program: &str) -> bool {
+    PATH.split(':').any(|directory| Path::new(directory).join(program).exists())
 }
 
 fn spawn(line: &str, stdin: Stdio) -> io::Result<Child> {

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::io;
 
-use skein_storage_protocol::{Attachment, Command, Device, Disk, Link, PeerStatus, Record, View};
+use skein_storage_protocol::{Attachment, Command, Device, Disk, Layout, Link, PeerStatus, Record, View};
 
 use crate::arbiter::{Arbiter, Request, Response};
 use crate::host::{Facts, Host, Step};
@@ -36,6 +36,8 @@ pub struct Machine {
 pub struct World {
     pub machine: Machine,
     pub view: View<String>,
+    /// `None` = the masters do not know the device.
+    pub layout: Option<Layout>,
     pub has_quorum: bool,
     /// The number of steps and calls that take effect before the helper crashes.
     pub fuel: usize,
@@ -45,7 +47,9 @@ impl World {
     pub fn new(primary: &str, standby: &str) -> Self {
         let record = Record::new(primary.to_owned(), standby.to_owned());
         let view = View { record, peer: PeerStatus::Attached(PEER_ATTACHMENT), wants_handover: false };
-        Self { machine: Machine::default(), view, has_quorum: true, fuel: usize::MAX }
+        let address = "192.0.2.1:61000".parse().unwrap();
+        let layout = Some(Layout { size_mib: 0, address, peer_address: address, is_obsolete: false });
+        Self { machine: Machine::default(), view, layout, has_quorum: true, fuel: usize::MAX }
     }
 
     pub fn device(&mut self) -> &mut Device {
@@ -127,14 +131,22 @@ impl World {
             }
             Step::KillWriters => machine.has_writers = false,
             Step::Flush => machine.is_flushed = true,
-            Step::Publish(_) => {}
+            Step::Grow => machine.facts.size_mib = self.layout.unwrap().size_mib,
+            Step::DeleteCopy => {
+                assert!(machine.facts.device.is_none() && self.layout.unwrap().is_obsolete);
+                machine.facts.has_copy = false;
+            }
+            Step::Publish(_) | Step::RemoveSpec => {}
             _ => self.change_device(step),
         }
     }
 
     fn change_device(&mut self, step: &Step) {
         let (record, has_writers) = (self.view.record.clone(), self.machine.has_writers);
-        let is_stored = self.machine.facts.stored.as_ref() == Some(&record);
+        let is_stored = self.machine.facts.stored.as_ref().is_some_and(|stored| stored.record == record);
+        if *step == Step::Disconnect {
+            self.machine.facts.is_misconnected = false;
+        }
         let device = self.machine.facts.device.as_mut().expect("a device");
         match step {
             Step::Connect { .. } => device.link = Link::Connecting,
@@ -167,6 +179,8 @@ impl World {
 }
 
 impl Host for &RefCell<World> {
+    fn set_layout(&mut self, _: Layout) {}
+
     fn inspect(&mut self) -> io::Result<Facts> {
         Ok(self.borrow().machine.facts.clone())
     }
@@ -194,7 +208,11 @@ impl Arbiter for &RefCell<World> {
         world.burn_fuel()?;
         Ok(match request {
             _ if !world.has_quorum => Response::Unavailable,
-            Request::Report { .. } => Response::View(world.view.clone()),
+            Request::Report { .. } => world.layout.map_or(Response::Unknown, |layout| Response::Orders {
+                view: world.view.clone(),
+                layout,
+                definition: String::new(),
+            }),
             Request::Propose(command) => {
                 assert!(command != Command::GoAlone || std::mem::take(&mut world.machine.is_flushed));
                 let result = world.view.record.apply(&NODE.to_owned(), command);

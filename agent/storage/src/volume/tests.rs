@@ -111,7 +111,8 @@ fn a_handover_waits_for_the_writers() {
     world.view.wants_handover = true;
     let mut world = run(world);
     assert!(is_protected(&mut world) && world.machine.has_writers);
-    assert!(matches!(&world.machine.steps[..], [Step::Publish(status)] if !status.is_serving));
+    let [Step::Publish(first), Step::Publish(later)] = &world.machine.steps[..] else { panic!("{world:#?}") };
+    assert_eq!((first.is_serving, &*first.problem, &*later.problem), (false, "", "Release: failed"));
 }
 
 #[test]
@@ -195,4 +196,34 @@ fn the_handler_succeeds_only_after_a_commit_for_its_attachment() {
     assert_eq!(outcome(promoting, |_| ()), (false, true));
     assert_eq!(outcome(taken_over(frozen()), |_| ()), (false, false));
     assert_eq!(outcome(frozen(), |world| world.device().attachment = Attachment(9)), (false, true));
+}
+
+#[test]
+fn only_an_explicit_order_deletes_a_copy() {
+    let mut world = run(World { layout: None, ..serving() });
+    assert!(is_protected(&mut world) && !world.machine.steps.contains(&Step::RemoveSpec));
+
+    let mut world = serving();
+    world.layout.as_mut().unwrap().is_obsolete = true;
+    crash_at_every_step(&world, |_| (), |world| !world.machine.facts.has_copy);
+    let world = run(World { layout: None, ..run(world) });
+    assert!(world.machine.facts.stored.is_some() && world.machine.steps.contains(&Step::RemoveSpec));
+}
+
+#[test]
+fn a_connection_to_a_former_standby_ends_before_anything_else() {
+    let mut world = serving();
+    (world.machine.facts.is_misconnected, world.view.record.is_synced) = (true, false);
+    assert_eq!(pass(&mut Volume::default(), &RefCell::new(world), Instant::now()), Some(Action::Disconnect));
+}
+
+#[test]
+fn a_copy_grows_without_interrupting_its_writers() {
+    let mut world = serving();
+    world.layout.as_mut().unwrap().size_mib = 256;
+    crash_at_every_step(
+        &world,
+        |_| (),
+        |world| world.machine.facts.size_mib == 256 && is_protected(world) && world.machine.has_writers,
+    );
 }

@@ -93,8 +93,8 @@ impl VolumeReceiver {
             let (free, needed) = (disk.f_bavail * disk.f_frsize, bytes.saturating_add(SPARE_BYTES));
             if free < needed {
                 return Err(io::Error::other(format!(
-                    "they need {} MiB, but the disk has {} MiB free: free up space, or choose another node with \
-                     skein volume move",
+                    "they need {} MiB, but the disk has {} MiB free: free up space, choose another node with \
+                     skein volume move, or raise the size of a replicated volume",
                     needed / MIB,
                     free / MIB
                 )));

@@ -13,7 +13,7 @@ use clap_complete::ArgValueCompleter;
 use skein_compose::diagnostic::suggest;
 use skein_output::{OutputFormat, text, volume::short_id};
 use skein_proto::v1::{
-    CopyVolumeRequest, Volume, VolumeCopied, copy_volume_response::News as CopyNews,
+    CopyVolumeRequest, PromoteVolumeRequest, Volume, VolumeCopied, copy_volume_response::News as CopyNews,
     create_volume_backup_response::News as BackupNews, verify_volume_backups_response::News as VerifyNews,
 };
 
@@ -33,6 +33,7 @@ pub enum VolumeSubcommand {
     Rm(RmArgs),
     Copy(CopyArgs),
     Move(MoveArgs),
+    Promote(PromoteArgs),
     Backup(BackupArgs),
     Backups(BackupsArgs),
     Restore(RestoreArgs),
@@ -70,6 +71,9 @@ pub struct InspectArgs {
 pub struct RmArgs {
     #[command(flatten)]
     pub volume: VolumeArgs,
+    /// Delete a replicated volume, on both of its nodes
+    #[arg(long)]
+    pub all_copies: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -102,6 +106,20 @@ pub struct CopyArgs {
     /// Copy even if a running container is using the volume; files modified during the copy may be inconsistent
     #[arg(long)]
     pub while_used: bool,
+}
+
+/// Continue with the remaining copy of a replicated volume
+///
+/// A standby that is in sync takes over automatically. Use this command only if a node is lost, and skein volume ls
+/// advises it. When that node returns, its copy is overwritten.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein volume promote shop_data --accept-data-loss")]
+pub struct PromoteArgs {
+    /// Name of the volume; the stack's other replicated volumes follow it
+    pub name: String,
+    /// Give up the writes that only the lost node has
+    #[arg(long, required = true)]
+    pub accept_data_loss: bool,
 }
 
 /// Back up the volumes of one replica or of all replicas of a service
@@ -172,7 +190,7 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
                 }
                 (found, _) => found?,
             };
-            app.api.remove_volume(&volume.node, &volume.name).await?;
+            app.api.remove_volume(&volume.node, &volume.name, args.all_copies).await?;
             if !volume.home_path.is_empty() {
                 let path = skein_output::text::printable(&volume.home_path);
                 app.terminal.note(&format!("{path} stays, because it belongs to a project's home"));
@@ -181,6 +199,11 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
         }
         VolumeSubcommand::Copy(args) => copy(app, args).await,
         VolumeSubcommand::Move(args) => relocate::run(app, args).await,
+        VolumeSubcommand::Promote(PromoteArgs { name, accept_data_loss }) => {
+            let node =
+                app.api.promote_volume(PromoteVolumeRequest { name: name.clone(), accept_data_loss }).await?;
+            app.report(&format!("{name} continues on {node}\n"))
+        }
         VolumeSubcommand::Backup(args) => back_up(app, &args.target, args.fresh_start).await,
         VolumeSubcommand::Backups(args) => list_backups(app, &args).await,
         VolumeSubcommand::Restore(args) => restore::run(app, &args).await,
@@ -208,6 +231,7 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
         (listed.volumes.clone(), skein_output::volume::split_warnings(&listed.volumes));
     if is_table {
         rows.extend_from_slice(&listed.host_paths);
+        warnings.extend(skein_output::volume::replication_warnings(&listed.volumes));
         warnings.extend(skein_output::volume::backup_warnings(&listed, text::now()));
     }
     app.print_list(&rows)?;

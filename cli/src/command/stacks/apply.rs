@@ -193,8 +193,12 @@ async fn report_new_data(app: &App, stack: &Stack, known: &[Service]) {
             true => "",
             false => "; to keep it up through releases and drains, add x-skein: { availability: high }",
         };
+        let risk = match new().any(|spec| spec.replication_requests().any(|(_, one)| one.replicated)) {
+            true => "has no backup, and replication also copies a deletion",
+            false => "has one copy, and is lost with its node",
+        };
         app.terminal.note(&format!(
-            "the data of {} has one copy, and is lost with its node; to back it up on other nodes, run skein backup enable{key}",
+            "the data of {} {risk}; to back it up on other nodes, run skein backup enable{key}",
             stack.name
         ));
     }

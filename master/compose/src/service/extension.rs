@@ -120,7 +120,7 @@ fn data(field: &Field<'_>, origins: &mut FieldOrigins, report: &mut DiagnosticRe
         section.get(key).iter().flat_map(Field::one_or_more).filter_map(|path| path.text(report)).collect()
     });
     let failover_after = section.get("failover_after").and_then(|field| field.duration(report));
-    Some(DataPolicy { shared, disposable, failover_after })
+    Some(DataPolicy { shared, disposable, failover_after, ..DataPolicy::default() })
 }
 
 fn sizing(

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     resources::amount,
-    service::{Mount, MountKind, MountOptions, PROPAGATIONS, is_tmpfs_flag},
+    service::{Mount, MountKind, MountOptions, PROPAGATIONS, ServiceSpec, VolumeReplication, is_tmpfs_flag},
 };
 
 use super::environment::FileContext;
@@ -40,6 +40,7 @@ pub struct DeclaredVolume {
     driver: String,
     driver_options: BTreeMap<String, String>,
     labels: BTreeMap<String, String>,
+    replication: Option<VolumeReplication>,
 }
 
 /// Reads the top-level section.
@@ -95,6 +96,44 @@ fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut Diagnost
             .unwrap_or_default(),
         driver_options: map("driver_opts", report),
         labels: map("labels", report),
+        replication: section.get("x-skein").and_then(|field| replication(&field, report)),
+    }
+}
+
+fn replication(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<VolumeReplication> {
+    const EXAMPLE: &str = "use x-skein: { replicated: true, size: 20G }";
+    let section = field.section(keys::VOLUME_EXTENSION, report)?;
+    let Some(flag) = section.get("replicated") else {
+        field.error(report, format!("replicated is required: {EXAMPLE}"));
+        return None;
+    };
+    let replicated = flag.boolean(report)?;
+    let size_bytes = match section.get("size") {
+        Some(size) => match amount::parse_bytes(&size.text(report)?) {
+            // A number without a unit is a number of bytes, which nobody means here.
+            Ok(bytes) if bytes >= 1 << 20 => Ok(bytes),
+            Ok(_) => Err(format!("the size is below 1M: {EXAMPLE}")),
+            Err(message) => Err(message),
+        }
+        .map_err(|message| size.error(report, message))
+        .ok()?,
+        None if replicated => {
+            field.error(report, format!("size is required, because both nodes reserve it: {EXAMPLE}"));
+            return None;
+        }
+        None => 0,
+    };
+    Some(VolumeReplication { replicated, size_bytes })
+}
+
+/// Adds the requests to the data policy instead of the mounts, so that a new size does not replace the containers.
+pub fn request_replication(spec: &mut ServiceSpec, volumes: &DeclaredVolumes) {
+    let mounted =
+        volumes.values().filter(|volume| spec.named_volumes().any(|mount| mount.source == volume.name));
+    let requests =
+        BTreeMap::from_iter(mounted.filter_map(|volume| Some((volume.name.clone(), volume.replication?))));
+    if !requests.is_empty() {
+        spec.data.get_or_insert_default().replication = requests;
     }
 }
 

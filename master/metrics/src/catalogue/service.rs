@@ -14,6 +14,7 @@ use skein_master_state::{
     ClusterState,
     state::Service,
     status::{ServiceStatus, last_oom_kill},
+    storage::mirrors::protocol::Progress,
 };
 
 use super::{ClusterFacts, QUANTILES, SampleCollector, cores, float, seconds_since, service_labels};
@@ -38,6 +39,7 @@ pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
             write_load(samples, facts, service, &labels);
         }
         write_backups(samples, facts.state, service, &labels);
+        write_replication(samples, facts.state, service, &labels);
         super::kube::write(samples, service, &status);
         if let Some(policy) = &service.spec.autoscale {
             samples.count("skein_autoscale_min", &labels, policy.min.into());
@@ -47,6 +49,31 @@ pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
             let is_broken = last.is_some_and(|last| last.broken) && !service.is_stopped();
             samples.put_bool("skein_autoscale_metric_broken", &labels, is_broken);
         }
+    }
+}
+
+fn write_replication(
+    samples: &mut SampleCollector,
+    state: &ClusterState,
+    service: &Service,
+    labels: &MetricLabels,
+) {
+    let volumes = state.volumes();
+    let Some(mirror) = volumes.mirror_of(&service.spec) else {
+        // Its conversion has not finished, or has failed.
+        let is_requested = service.spec.replication_requests().any(|(_, request)| request.replicated);
+        return samples.known("skein_service_volume_copies", labels, is_requested.then_some(1));
+    };
+    let (status, is_served) = (mirror.status(), volumes.is_served(mirror));
+    let copies = u64::from(is_served) + u64::from(is_served && volumes.can_fail_over(mirror));
+    samples.count("skein_service_volume_copies", labels, copies);
+    samples.put_bool("skein_service_volume_frozen", labels, status.is_frozen);
+    let progress = status.progress.map(|(Progress::Copying(percent) | Progress::Comparing(percent))| percent);
+    for (name, percent) in [
+        ("skein_service_volume_used_ratio", status.used_percent),
+        ("skein_service_volume_sync_ratio", progress),
+    ] {
+        percent.into_iter().for_each(|percent| samples.put(name, labels, f64::from(percent) / 100.0));
     }
 }
 

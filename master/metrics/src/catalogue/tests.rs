@@ -21,11 +21,14 @@ use skein_common::{
     pool::{ExecProvider, NodeTemplate, PoolLimits, PoolPace, PoolSpec, ProviderSpec},
     resources::ResourceKind,
     service::{
-        AutoscaleMetric, AutoscalePolicy, BackupMethod, BackupPolicy, PortPublishing, RestartCondition,
-        Route, RouteTls, ServiceMode,
+        AutoscaleMetric, AutoscalePolicy, BackupMethod, BackupPolicy, Mount, MountKind, MountOptions,
+        PortPublishing, RestartCondition, Route, RouteTls, ServiceMode,
     },
 };
-use skein_master_planner::testing::{self, Cluster, Planning};
+use skein_master_planner::{
+    mirrors,
+    testing::{self, Cluster, Planning},
+};
 use skein_master_state::{
     CommandKind, FeatureLevel,
     alerts::{AlertChange, AlertPass, AlertStep},
@@ -33,6 +36,10 @@ use skein_master_state::{
     maintenance::MaintenanceCommand,
     scaling::sizing::{NodePressure, SizingChange},
     storage::{
+        mirrors::{
+            MirrorCommand, MirrorDefinition, MirrorPhase, MirroredVolume,
+            protocol::{Attachment, CopyStatus, Progress},
+        },
         volume_backups::{VolumeChange, VolumeCommand},
         volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
     },
@@ -158,6 +165,33 @@ fn busy_usage(instance: InstanceId, at: Timestamp) -> InstanceUsage {
     }
 }
 
+/// Creates a replicated volume whose standby is being filled.
+fn mirrored(cluster: &mut Cluster) {
+    let (source, target) = ("rows".to_owned(), "/data".to_owned());
+    let volumes = [(source.clone(), MirroredVolume { size_mib: 128, phase: MirrorPhase::Current })].into();
+    let definition =
+        MirrorDefinition { stack: String::new(), version: 1, minor: 1, port: 1, size_mib: 128, volumes };
+    let (node, standby) = (cluster.node("n1"), cluster.node("n2"));
+    cluster.accept(mirrors::command("m", MirrorCommand::Define { definition, nodes: Some((node, standby)) }));
+    let status = CopyStatus {
+        attachment: Some(Attachment(1)),
+        is_serving: true,
+        progress: Some(Progress::Copying(25)),
+        used_percent: Some(50),
+        ..CopyStatus::default()
+    };
+    cluster.accept(mirrors::command("m", MirrorCommand::Report { node, status, stored: None }));
+    let mut db = testing::replicated("db", 0);
+    db.container.mounts = vec![Mount {
+        kind: MountKind::Volume,
+        source,
+        target,
+        read_only: false,
+        options: MountOptions::default(),
+    }];
+    cluster.create(db);
+}
+
 /// Creates a pool whose provider fails.
 fn pooled(cluster: &mut Cluster) {
     let program = vec!["provider".to_owned()];
@@ -202,6 +236,7 @@ fn samples() -> Vec<Sample> {
     awaiting_reboot(&mut cluster);
     alarming(&mut cluster);
     pooled(&mut cluster);
+    mirrored(&mut cluster);
     let host = HostUsage {
         cpu_millis: 500,
         cpu_total_millis: 2_000,
@@ -359,6 +394,10 @@ fn metric_values_are_correct() {
         ("skein_service_rollout{service=\"web\",phase=\"running\"}", vec![1.0]),
         ("skein_pool_nodes{pool=\"burst\",phase=\"joined\"}", vec![0.0]),
         ("skein_pool_provider_failing{pool=\"burst\"}", vec![1.0]),
+        ("skein_service_volume_copies", vec![1.0]),
+        ("skein_service_volume_frozen", vec![0.0]),
+        ("skein_service_volume_sync_ratio", vec![0.25]),
+        ("skein_service_volume_used_ratio", vec![0.5]),
         ("skein_pool_start_seconds", vec![1.5]),
         ("skein_clock_set_seconds", vec![7.0]),
         ("skein_master_backup_last_success_timestamp_seconds", vec![1_000.0]),

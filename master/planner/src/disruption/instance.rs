@@ -280,3 +280,14 @@ fn not_ready(why: &str) -> Finding {
     let detail = if why.is_empty() { String::new() } else { format!(" ({why})") };
     (Obstacle::ReplacementFailed, format!("its replacement is not ready{detail}").into())
 }
+
+/// A job or a one-shot service that is stopped would start over. A worker also has no port, and never finishes, so a
+/// service counts only if it may not be restarted at all, or has completed before.
+pub(crate) fn must_finish(state: &ClusterState, instance: &Instance) -> bool {
+    let Some(spec) = state.spec_of(instance) else { return false };
+    let is_server = spec.is_declared_server()
+        || spec.container.has_readiness_check()
+        || state.service(instance.service).is_some_and(|service| service.lifecycle.has_served);
+    let runs_once = spec.restart.condition == RestartCondition::None && !is_server;
+    spec.mode.is_job() || runs_once || (may_be_one_shot(spec) && state.has_completed_version(&spec.name))
+}

@@ -87,7 +87,10 @@ impl DryRun {
     /// Every reachable agent carries out its assignments. Returns whether there was anything to do.
     pub fn run_agents(&mut self) -> bool {
         let reports: Vec<_> = self.state.instances().filter_map(|i| self.simulated_report(i)).collect();
-        !reports.is_empty() && self.command(CommandKind::Observe { reports }).is_ok()
+        let roles =
+            self.state.volumes().mirrors().find_map(|one| crate::mirrors::expected_command(&self.state, one));
+        let has_reported = !reports.is_empty() && self.command(CommandKind::Observe { reports }).is_ok();
+        roles.is_some_and(|command| self.command(command).is_ok()) || has_reported
     }
 
     fn simulated_report(&self, instance: &Instance) -> Option<AgentInstanceReport> {

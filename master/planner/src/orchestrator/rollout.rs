@@ -33,7 +33,10 @@ use super::{
     slots::{InstanceWithNode, ServiceSlots, SlotHolder, misplaced},
     stranded,
 };
-use crate::disruption::{Purpose, Ruling};
+use crate::{
+    disruption::{Purpose, Ruling},
+    mirrors::mirror_of,
+};
 
 /// What has to be done about a slot.
 enum SlotState {
@@ -411,7 +414,10 @@ fn must_leave(
     }
     let current = instance.generation == service.generation;
     let spec = if current { Some(&service.spec) } else { draft.state.spec_of(instance) };
-    let node = instance.node?;
+    // The users of a mirror leave together, once its standby can take them.
+    let node = instance
+        .node
+        .filter(|node| mirror_of(draft.state, instance).is_none() || node.is_overdue(draft.now))?;
     misplaced(node, spec?).filter(|_| drain_ruling(draft, instance) < Some(Ruling::Stay))
 }
 

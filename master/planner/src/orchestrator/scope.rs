@@ -13,7 +13,10 @@ use skein_common::{
     NodeId, ServiceId,
     instance::{Instance, InstancePhase},
 };
-use skein_master_state::state::{ClusterState, Service, StateChange};
+use skein_master_state::{
+    state::{ClusterState, Service, StateChange},
+    storage::mirrors::Mirror,
+};
 
 /// Maximum number of parts of one kind in a plan. About 4,000 creations take less than one megabyte in the log.
 pub const MAX_PARTS: usize = 4_096;
@@ -100,6 +103,21 @@ impl PlanScope {
         let schedules = known().filter_map(|s| s.owner.or_else(|| s.spec.schedule.as_ref().map(|_| s.id)));
         let runs: Vec<_> = schedules.flat_map(|owner| state.runs_of(owner)).map(|run| run.id).collect();
         let has_pruned = known().any(|service| service.is_releasing_data());
+        // A handover depends on both nodes of a mirror, and on all of its users.
+        let volumes = state.volumes();
+        let is_affected = |mirror: &&Mirror| {
+            !nodes.is_empty() || volumes.users_of(mirror).any(|one| services.contains(&one.id))
+        };
+        let runs = [
+            runs,
+            volumes
+                .mirrors()
+                .filter(is_affected)
+                .flat_map(|one| volumes.users_of(one))
+                .map(|one| one.id)
+                .collect(),
+        ]
+        .concat();
         if nodes.is_empty() && runs.is_empty() && !has_pruned && !state.does_anything_wait() {
             return Cow::Borrowed(self);
         }

@@ -58,8 +58,12 @@ impl RebootPlanner<'_> {
     }
 
     fn check_machines(&self, node: &Node, options: RebootOptions) -> Option<RebootVerdict> {
-        let blocker =
-            || self.lagging_master().or_else(|| self.absent_node(node)).or_else(|| self.volume_task(node));
+        let blocker = || {
+            self.lagging_master()
+                .or_else(|| self.absent_node(node))
+                .or_else(|| self.volume_task(node))
+                .or_else(|| self.single_copy(node))
+        };
         self.refusal(node, options).map(RebootVerdict::Skip).or_else(|| blocker().map(RebootVerdict::Wait))
     }
 
@@ -113,6 +117,15 @@ impl RebootPlanner<'_> {
                 }
             }
         })
+    }
+
+    /// A standby's reboot would start its resynchronization over, and a primary's would stop the services.
+    fn single_copy(&self, node: &Node) -> Option<String> {
+        let volumes = self.state.volumes();
+        let mut own =
+            volumes.mirrors().filter(|one| one.is_member(node.id) && !one.definition.volumes.is_empty());
+        own.find(|one| !volumes.is_in_sync(one))
+            .map(|one| format!("the copies of the {} are not in sync", one.describe()))
     }
 
     fn volume_task(&self, node: &Node) -> Option<String> {

@@ -230,7 +230,7 @@ impl<'a> NodeCapacity<'a> {
                 .and_then(|name| state.pool_by_name(name))
                 .is_some_and(|pool| !pool.spec.provider.is_static()),
             allocatable: node.allocatable(),
-            reserved: occupancy.reserved,
+            reserved: occupancy.reserved.saturating_add(state.volumes().standby_reservation(node.id)),
             expected: state.settings().config.sizing.enabled().then(|| state.expected_load(node.id)),
             instances: occupancy.instances,
             pids: occupancy.pids,

@@ -101,9 +101,11 @@ pub(super) fn locate(
         false
     });
     admitted.warnings.extend(doubts.into_iter().map(|text| (name.clone(), text)));
-    if pinned.is_none() {
-        admitted.adopted.extend(adoptions(state, &found, &candidates)?);
+    if pinned.is_some() {
+        // A pin leads to the node's volumes, but a replicated one would hide those that nothing has recorded.
+        found.retain(|one| spec.replication_requests().any(|(name, _)| *name == one.of.source));
     }
+    admitted.adopted.extend(adoptions(state, &found, &candidates)?);
     Ok(())
 }
 

@@ -5,26 +5,26 @@
 //!
 //! See `volume_move` for what moves together, and `docs/design/moves.md` for the rationale.
 
+mod conversions;
 mod destination;
 pub mod requests;
 
 use skein_common::{
-    instance::{DesiredState, Instance},
+    instance::DesiredState,
     node::{Availability, Node},
     pool::PoolPhase,
-    service::RestartCondition,
 };
-use skein_master_state::{
-    state::completions::may_be_one_shot,
-    storage::{
-        data_locations::VolumeMove,
-        volume_backups::{StopCause, VolumeChange},
-        volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
-    },
+use skein_master_state::storage::{
+    data_locations::VolumeMove,
+    volume_backups::{StopCause, VolumeChange},
+    volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
 };
 
 use super::{ReplicaKey, Transition, VolumePlanner, change};
-use crate::volume_move::{self, MoveRequest};
+use crate::{
+    disruption::must_finish,
+    volume_move::{self, MoveRequest},
+};
 
 /// Each restart stops the services once more.
 const MAX_RESTARTS: u32 = 2;
@@ -32,6 +32,9 @@ const MAX_RESTARTS: u32 = 2;
 impl VolumePlanner {
     /// The transition after an agent has completed the current step. `None` = the move waits for an instance to finish.
     pub(super) fn continue_move(&self, task: &VolumeTask, work: &MoveWork) -> Option<Transition> {
+        if let Some(conversion) = &work.conversion {
+            return self.continue_conversion(task, work, conversion);
+        }
         // A deployment or a first write may have changed what has to move.
         let request = MoveRequest {
             target: &task.target,
@@ -48,11 +51,15 @@ impl VolumePlanner {
             return Some(self.restart_move(task, work, "its services have changed their volumes"));
         }
         if task.step == TaskStep::Writing {
-            return Some(self.switch(task, VolumeMove { time: work.stopped_at, ..current }));
+            return Some(self.switch(
+                task,
+                VolumeMove { time: work.stopped_at, ..current },
+                VolumeEffect::Moved,
+            ));
         }
         // The capacity of the destination is not reserved during the first copy.
         match self.plan_move(request, work.may_stop, &[]) {
-            Ok(_) if users.iter().any(|user| self.must_finish(user)) => None,
+            Ok(_) if users.iter().any(|user| must_finish(&self.state, user)) => None,
             Ok(planned) => Some(self.stop_users(
                 task,
                 MoveWork { restarts: work.restarts, paused_at: work.paused_at, ..planned },
@@ -66,7 +73,7 @@ impl VolumePlanner {
     pub fn activity(&self, task: &VolumeTask) -> String {
         let VolumeWork::Move(work) = &task.work else { return task.step.name().to_owned() };
         let mut users = self.state.volumes().instances_using(work.from, &work.volumes);
-        match (task.step, users.find(|user| self.must_finish(user))) {
+        match (task.step, users.find(|user| must_finish(&self.state, user))) {
             (TaskStep::Copying, Some(user)) => {
                 format!("copying; the move then waits for {} to finish", self.state.instance_name(user))
             }
@@ -74,18 +81,6 @@ impl VolumePlanner {
             (TaskStep::Writing, _) => "copying the last changes".to_owned(),
             (step, _) => step.name().to_owned(),
         }
-    }
-
-    /// A job or a one-shot service that is stopped would start over. A worker also has no port, and never finishes, so
-    /// a service counts only if it may not be restarted at all, or has completed before.
-    fn must_finish(&self, instance: &Instance) -> bool {
-        let state = &*self.state;
-        let Some(spec) = state.spec_of(instance) else { return false };
-        let is_server = spec.is_declared_server()
-            || spec.container.has_readiness_check()
-            || state.service(instance.service).is_some_and(|service| service.lifecycle.has_served);
-        let runs_once = spec.restart.condition == RestartCondition::None && !is_server;
-        spec.mode.is_job() || runs_once || (may_be_one_shot(spec) && state.has_completed_version(&spec.name))
     }
 
     fn stop_users(&self, task: &VolumeTask, work: MoveWork) -> Transition {
@@ -101,7 +96,12 @@ impl VolumePlanner {
         self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Writing, Vec::new())
     }
 
-    fn switch(&self, task: &VolumeTask, moved: VolumeMove) -> Transition {
+    fn switch(
+        &self,
+        task: &VolumeTask,
+        moved: VolumeMove,
+        effect: impl FnOnce(VolumeMove) -> VolumeEffect,
+    ) -> Transition {
         // The state machine would reject the update, and the replicas would stay stopped.
         if !moved.is_unused(&self.state) {
             return self.abort(
@@ -111,7 +111,7 @@ impl VolumePlanner {
                 false,
             );
         }
-        let mut effects = vec![VolumeEffect::Moved(moved)];
+        let mut effects = vec![effect(moved)];
         effects.extend(self.release_users(task));
         self.enter(task, TaskStep::Succeeded, effects)
     }
@@ -138,7 +138,7 @@ impl VolumePlanner {
             let availability = Availability::Active;
             effects.push(VolumeEffect::Availability { node: work.from, availability, within: None });
         }
-        if task.step == TaskStep::Writing && !unchanged {
+        if task.step == TaskStep::Writing && !unchanged && work.conversion.is_none() {
             let pinned = work.replicas.iter().filter(|(id, slot)| {
                 self.state
                     .service(*id)

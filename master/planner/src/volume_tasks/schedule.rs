@@ -33,7 +33,7 @@ impl VolumePlanner {
         if self.state.recovery().is_some() {
             return None;
         }
-        self.fail_over(id).or_else(|| {
+        self.fail_over(id).or_else(|| self.due_conversion(id)).or_else(|| {
             let (work, node) =
                 self.due_backup().filter(|_| !self.awaits_cleanup()).or_else(|| self.due_maintenance())?;
             self.submit(id, work, node).ok()

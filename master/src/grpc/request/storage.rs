@@ -8,10 +8,13 @@ use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
 use skein_common::{access::Caller, node::Liveness};
+use skein_master_consensus::store::Role;
 use skein_master_planner::storage_admission::{
     HomeQuery, StorageAdmission, StorageIntent, StorageReport, StorageSurvey, StorageUse, affected_services,
 };
-use skein_master_state::{Command, CommandKind, storage::data_locations::DataCommand};
+use skein_master_state::{
+    Command, CommandKind, Rejection, command::Precondition, storage::data_locations::DataCommand,
+};
 use skein_proto::v1::{self, volume_service_server::VolumeService as _};
 use tonic::Request;
 
@@ -20,6 +23,7 @@ use crate::{
     current_call::{self, CallContext, run_in_call_context},
     grpc::Api,
     status::{CallError, VolumeError},
+    volumes::mirrors,
 };
 
 impl Api {
@@ -50,20 +54,36 @@ impl Api {
         };
         let before = Box::new(before.without_recreated(command)?);
         let admission = StorageAdmission { before: &before, after: &after, command, intent };
-        let admitted = admission.decide(&self.survey(admission).await?)?;
+        let mut admitted = admission.decide(&self.survey(admission).await?)?;
+        let conflict =
+            |message| Rejection::FailedPrecondition { message, precondition: Precondition::StorageConflict };
+        let (changes, warnings) = admission.mirror_changes(&admitted.adopted).map_err(conflict)?;
+        admitted.warnings.extend(warnings);
         let adopted = (!admitted.adopted.is_empty()).then_some(DataCommand::Adopt(admitted.adopted));
         let recreated = (!admitted.recreated.is_empty()).then_some(DataCommand::Recreate(admitted.recreated));
         let devices = (!admitted.devices.is_empty()).then_some(DataCommand::MissingDevices(admitted.devices));
-        let findings = if write.validate_only {
-            Vec::new()
-        } else {
-            Vec::from_iter(adopted.into_iter().chain(recreated).chain(devices))
-        };
-        for finding in findings {
-            let kind = CommandKind::Data(finding);
+        let mut findings =
+            Vec::from_iter(adopted.into_iter().chain(recreated).chain(devices).map(CommandKind::Data));
+        for change in changes {
+            let voters =
+                self.store.status().members.iter().filter(|member| member.role == Role::Voter).count();
+            let survey = mirrors::support(self.survey_nodes(mirrors::support_request(change.nodes())).await?);
+            findings.push(change.command(&survey, voters, rand::random()).map_err(conflict)?);
+        }
+        for kind in findings.into_iter().filter(|_| !write.validate_only) {
             self.store.propose(Command::by(actor(&current_call::caller()), kind)).await?.outcome?;
         }
         Ok(admitted.warnings)
+    }
+
+    /// The master makes this call on its own behalf, because a deployer may not read everything on a node.
+    async fn survey_nodes(
+        &self,
+        request: v1::SurveyStorageRequest,
+    ) -> Result<Vec<v1::NodeStorage>, CallError> {
+        let call =
+            run_in_call_context(CallContext::new(Caller::Root), self.survey_storage(Request::new(request)));
+        Ok(call.await.map_err(CallError::Forwarded)?.into_inner().nodes)
     }
 
     async fn survey(&self, admission: StorageAdmission<'_>) -> Result<StorageSurvey, CallError> {
@@ -80,12 +100,11 @@ impl Api {
         queries.extend(
             admission.devices().into_iter().map(|source| v1::StorageQuery { source, ..Default::default() }),
         );
-        let request = Request::new(v1::SurveyStorageRequest { queries, node_ids });
-        // The master makes this call on its own behalf, because a deployer may not read everything on a node.
-        let response =
-            run_in_call_context(CallContext::new(Caller::Root), self.survey_storage(request)).await;
         let mut survey = StorageSurvey::new();
-        for node in response.map_err(CallError::Forwarded)?.into_inner().nodes {
+        for node in self
+            .survey_nodes(v1::SurveyStorageRequest { queries, node_ids, checks_replication: false })
+            .await?
+        {
             let Ok(id) = node.node_id.parse() else { continue };
             let reports = survey.entry(id).or_default();
             for found in node.found {

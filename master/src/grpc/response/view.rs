@@ -11,6 +11,7 @@ use skein_common::{
     service::CronCalendar,
 };
 use skein_master_consensus::store::{Member, MemberHealth, Role};
+use skein_master_planner::mirrors::condition;
 use skein_master_planner::{
     disruption::Purpose,
     orchestrator::{
@@ -306,8 +307,15 @@ pub fn removal_obstacle(state: &ClusterState, node: &Node) -> Option<String> {
 pub fn node_with_volumes(state: &ClusterState, one: &Node) -> v1::Node {
     let wire = |slot: SlotVolumes| {
         let SlotVolumes { instance, volumes, is_waiting } = slot;
-        let named =
-            move |name| v1::LocalVolume { name, instance_name: instance.clone(), is_awaited: is_waiting };
+        let named = move |name: String| {
+            let mirror = state.volumes().mirror_with(&name);
+            v1::LocalVolume {
+                name,
+                instance_name: instance.clone(),
+                is_awaited: is_waiting && !mirror.is_some_and(|one| state.volumes().can_fail_over(one)),
+                handover: mirror.map(|one| condition::handover(state, one)).unwrap_or_default(),
+            }
+        };
         volumes.into_iter().map(named)
     };
     v1::Node {

@@ -198,6 +198,7 @@ fn describe_restart(after: Duration, data: RestartData) -> (String, Option<Strin
         if after.is_zero() { String::new() } else { format!(" after {}", text::exact_duration(after)) };
     match data {
         RestartData::NoneNeeded => (when, None),
+        RestartData::Replicated => (format!("{when}, with every acknowledged write"), None),
         RestartData::Backup => (format!("{when}, from the latest backup"), None),
         RestartData::LeftBehind => (
             format!("{when}, without the data"),
@@ -226,6 +227,10 @@ fn describe_wait(state: &ClusterState, cause: &WaitCause, node: &str) -> (String
         WaitCause::Data => {
             (format!("the data is on {node}"), format!("{restore} (docs/recover/restore-volumes.md)"))
         }
+        WaitCause::SingleCopy(standby) => (
+            format!("the copy on {standby} is not in sync"),
+            "see the state of the replicated volumes in skein volume ls".to_owned(),
+        ),
         WaitCause::NotRestored(reason) => (format!("it is not restored automatically: {reason}"), restore),
         WaitCause::Home(tie) => return (format!("{node} is the project's home, and {tie}"), None),
         WaitCause::RunsOnce => {

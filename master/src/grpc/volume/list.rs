@@ -6,12 +6,14 @@ use futures_util::future::join_all;
 use skein_common::NodeId;
 use skein_master_planner::{
     data_warnings::split_volumes,
+    mirrors::condition::{self, MirrorCondition},
     volume_backups::protection::{backup_copies, protection_on},
     volume_tasks::VolumePlanner,
 };
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataNeed},
+    storage::mirrors::{Mirror, MirrorPhase, protocol::Progress},
 };
 use skein_proto::{convert::timestamp_to_wire, v1};
 
@@ -31,6 +33,12 @@ pub(super) async fn list(
         match found {
             Ok(found) => response.volumes.extend(describe(state, &planner, node, found)),
             Err(error) => {
+                // Their state matters most while their node is lost.
+                let own = state.volumes().mirrors().filter(|mirror| mirror.record.primary == node);
+                let names = own.flat_map(|mirror| mirror.definition.current_volumes().cloned());
+                let known = names.map(|name| v1::NodeVolume { name, ..Default::default() }).collect();
+                let described = describe(state, &planner, node, known).into_iter();
+                response.volumes.extend(described.filter(|one| one.replication.is_some()));
                 response
                     .unreached
                     .push(v1::UnreachedNode { node: state.node_name(node), reason: reason(error) });
@@ -77,12 +85,17 @@ fn describe(
     found.extend(paths.into_iter().map(|name| v1::NodeVolume { name, ..Default::default() }));
     let describe_one = |volume: v1::NodeVolume| {
         let uses = data.iter().filter(|one| one.source == volume.name);
-        let need = if volume.left_behind {
+        let mirror = state.volumes().mirror_with(&volume.name);
+        let need = if volume.left_behind || mirror.is_some_and(|mirror| mirror.record.primary != node) {
             Some(DataNeed::LeftBehind)
         } else {
             uses.clone().map(|one| one.need).min()
         };
-        let (unused, left_behind) = (need == Some(DataNeed::Removed), need == Some(DataNeed::LeftBehind));
+        let is_retired = |mirror: &Mirror| {
+            mirror.definition.directories().any(|(shown, name)| shown == volume.name && shown != *name)
+        };
+        let left_behind = need == Some(DataNeed::LeftBehind) || state.volumes().mirrors().any(is_retired);
+        let unused = need == Some(DataNeed::Removed);
         // A removed service is named only if no other one uses the volume.
         let owners =
             uses.filter(|one| !left_behind && (one.need <= DataNeed::Stopped || Some(one.need) == need));
@@ -90,7 +103,9 @@ fn describe(
         let own = protection.get(volume.name.as_str()).filter(|_| !left_behind).cloned().unwrap_or_default();
         let last = if unused { known.last_retained_backup(&volume.name) } else { own.last_backup };
         v1::Volume {
+            replication: replication(state, &volume.name).filter(|_| !left_behind),
             copies: u32::from(!replicas.is_empty())
+                + u32::from(!left_behind && mirror.is_some_and(|mirror| state.volumes().is_in_sync(mirror)))
                 + last.map_or(0, |at| backup_copies(&planner.state, node, at)),
             unprotected: own
                 .gap
@@ -111,4 +126,46 @@ fn describe(
         }
     };
     found.into_iter().map(describe_one).collect()
+}
+
+fn replication(state: &ClusterState, volume: &str) -> Option<v1::ReplicationStatus> {
+    let mut mirrors = state.volumes().mirrors();
+    let (mirror, phase) = mirrors.find_map(|one| Some((one, one.definition.phase(volume)?)))?;
+    let (condition, progress) = match MirrorCondition::of(state, mirror) {
+        MirrorCondition::InSync => (v1::ReplicationState::InSync, 0),
+        MirrorCondition::Resyncing(Progress::Copying(percent) | Progress::Comparing(percent)) => {
+            (v1::ReplicationState::Resyncing, percent)
+        }
+        MirrorCondition::SingleCopy => (v1::ReplicationState::SingleCopy, 0),
+        MirrorCondition::Frozen => (v1::ReplicationState::Frozen, 0),
+        MirrorCondition::Unavailable => (v1::ReplicationState::Unavailable, 0),
+    };
+    if phase == MirrorPhase::Retired {
+        return failed_conversion(state, volume);
+    }
+    Some(v1::ReplicationStatus {
+        primary: state.node_name(mirror.record.primary),
+        standby: state.node_name(mirror.record.standby),
+        state: condition.into(),
+        summary: condition::summary(state, mirror),
+        problem: condition::problem(state, mirror).unwrap_or_default(),
+        progress_percent: progress.into(),
+        size_bytes: mirror.definition.size_mib << 20,
+        used_percent: mirror.status().used_percent.map(u32::from),
+        converting: phase != MirrorPhase::Current,
+    })
+}
+
+/// `None` = no service asks for the volume to be replicated.
+fn failed_conversion(state: &ClusterState, volume: &str) -> Option<v1::ReplicationStatus> {
+    let mut requests = state.services().flat_map(|one| one.spec.replication_requests());
+    requests.find(|(name, request)| *name == volume && request.replicated)?;
+    let tasks = state.volume_tasks().all().filter(|task| task.target.split(',').any(|name| name == volume));
+    let cause = tasks.max_by_key(|task| task.created_at).map(|task| format!(" ({})", task.problem));
+    Some(v1::ReplicationStatus {
+        state: v1::ReplicationState::SingleCopy.into(),
+        summary: "not replicated".to_owned(),
+        problem: format!("its conversion has failed{}: deploy again to retry", cause.unwrap_or_default()),
+        ..Default::default()
+    })
 }

@@ -24,7 +24,7 @@ use super::{
     jobs::job,
     machines::{maintenance, pool_verification},
     networks,
-    volumes::{data_locations, lost_data, volume_tasks},
+    volumes::{data_locations, lost_data, mirrors, volume_tasks},
     workloads::{completions, stops},
 };
 use crate::{
@@ -45,6 +45,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             step.state.level = step.state.level.max(Capability::Recovery.level());
             volume_tasks::cancel_all(step);
             maintenance::cancel_all(step);
+            mirrors::await_records(step);
             // The stacks may have been deployed again since the backup.
             step.state.removals.clear();
             // A former holder may have become a holder again.

@@ -2,5 +2,6 @@
 
 pub(super) mod data_locations;
 pub(super) mod lost_data;
+pub(super) mod mirrors;
 pub(super) mod volume_backups;
 pub(super) mod volume_tasks;

@@ -87,7 +87,9 @@ pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'
         name: _, labels: _, routes: _, aliases: _,
         // These determine when the service's own instances start, stop and are measured.
         restart: _, update: _, rollback: _, disruption: _, schedule: _, depends_on: _, monitoring_interval: _,
-        data: _, sizing: _, availability: _,
+        sizing: _, availability: _,
+        // See below for its replication.
+        data: _,
     } = spec;
     harmless_parts(spec);
     let mut found = Classifier(Vec::new());
@@ -116,6 +118,10 @@ pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'
             format!("more than {DEFAULT_PIDS} processes"),
             Extent::UpTo("process limit", pids.into()),
         );
+    }
+    for (volume, request) in spec.replication_requests().filter(|(_, request)| request.replicated) {
+        let description = format!("reserved disk space for the volume {volume}");
+        found.add(Privilege::ResourceLimits, description, Extent::UpTo(volume, request.size_bytes));
     }
     for PortSpec { publish, protocol, container_port: _ } in ports {
         match publish {

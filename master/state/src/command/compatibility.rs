@@ -234,7 +234,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         }
         CommandKind::VolumeTask(update) => level_of_volume_update(update),
         CommandKind::Data(DataCommand::Recreate(_)) => FeatureLevel::SIXTH,
-        CommandKind::Data(DataCommand::MissingDevices(_)) => FeatureLevel::SEVENTH,
+        CommandKind::Data(DataCommand::MissingDevices(_) | DataCommand::Mirror(..)) => FeatureLevel::SEVENTH,
         CommandKind::Image(crate::workloads::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,
         CommandKind::SetOwner { kind: _, name: _, stacks: _ } | CommandKind::Image(_) => FeatureLevel::THIRD,
         CommandKind::WithdrawNode { id: _, cause: _ }
@@ -309,7 +309,7 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
         availability: _,
     } = spec;
-    if spec.is_highly_available() {
+    if spec.is_highly_available() || spec.replication_requests().next().is_some() {
         return FeatureLevel::SEVENTH;
     }
     if spec.balance.keep_client_address.is_some() || spec.restart != spec.restart.fixed_part() || spec.placement.home.is_some() {

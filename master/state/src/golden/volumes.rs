@@ -212,6 +212,7 @@ fn moves_load() {
         may_stop: true,
         stopped_at: EPOCH,
         restarts: 1,
+        conversion: None,
         paused_at: None,
     };
     let task = VolumeTask {

@@ -28,7 +28,9 @@ use crate::{
     feature_level::FeatureLevel,
     owners::{NameKind, Owner},
     scaling::sizing::{NodePressure, ServiceSizing},
-    storage::{operations::Operation, volume_backups::ReplicaBackups, volume_tasks::VolumeTask},
+    storage::{
+        mirrors::Mirror, operations::Operation, volume_backups::ReplicaBackups, volume_tasks::VolumeTask,
+    },
     workloads::{
         deployments::Deployment,
         handovers::{Frontend, Handover},
@@ -118,6 +120,8 @@ pub(super) struct Stored {
     removed_images: Vec<((String, String), RemovedImage)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removals: Vec<(String, StackRemoval)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    mirrors: Vec<Arc<Mirror>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -170,6 +174,7 @@ impl From<ClusterState> for Stored {
             pulled_images: state.pulled_images.into_iter().collect(),
             released_volumes: volumes.released_volumes,
             removed_mounts: volumes.removed_mounts,
+            mirrors: volumes.mirrors,
             deployments: state.deployments.values().flatten().cloned().collect(),
             handovers: state.handovers.into_iter().collect(),
             completed_versions: state.completed_versions.into_iter().collect(),
@@ -208,6 +213,7 @@ impl From<Stored> for ClusterState {
                 data: stored.data,
                 released_volumes: stored.released_volumes,
                 removed_mounts: stored.removed_mounts,
+                mirrors: stored.mirrors,
             }),
             ..Self::default()
         };

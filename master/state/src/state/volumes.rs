@@ -14,11 +14,13 @@
 //! | Where is a project's home, and which paths does it have? | `project_homes` |
 //! | Which policy backs up a service, and with which host paths? | `backup_policy` |
 //! | Which data do backups omit? | `backup_gaps` |
+//! | Which volumes are replicated, and are both copies current? | `mirrors` |
 
 mod backup_gaps;
 mod backup_policy;
 mod identity;
 mod location;
+mod mirrors;
 mod on_node;
 mod project_homes;
 mod records;
@@ -36,13 +38,14 @@ pub use self::{
     backup_policy::{HostPath, is_host_path_name},
     identity::VolumeRecord,
     location::{DataLocation, LocationQuery, LocationReason},
+    mirrors::reservation,
     on_node::NodeVolumes,
     records::{DataNeed, DataRecord, NodeData},
     replicas::SlotVolumes,
 };
 pub(crate) use self::{records::DataOwner, releases::VolumeRelease, replicas::list};
 use super::ClusterState;
-use crate::storage::volume_backups::ReplicaBackups;
+use crate::storage::{mirrors::Mirror, volume_backups::ReplicaBackups};
 
 /// Answers every query about stored data.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +69,8 @@ pub(crate) struct VolumeStore {
     released_volumes: OrdMap<(NodeId, String), VolumeRelease>,
     /// By the name of the service.
     removed_mounts: OrdMap<String, Vec<Mount>>,
+    /// By their names.
+    mirrors: OrdMap<String, Arc<Mirror>>,
 }
 
 /// The records as a snapshot lists them.
@@ -76,6 +81,7 @@ pub(super) struct VolumeLists {
     pub data: Vec<(DataOwner, Vec<DataRecord>)>,
     pub released_volumes: Vec<((NodeId, String), VolumeRelease)>,
     pub removed_mounts: Vec<(String, Vec<Mount>)>,
+    pub mirrors: Vec<Arc<Mirror>>,
 }
 
 impl ClusterState {
@@ -103,6 +109,12 @@ impl VolumeStore {
         self.backups = backups.map(|(replica, known)| (*replica, known.clone())).collect();
     }
 
+    /// Takes the mirrors of the selected stacks from `all`.
+    pub(crate) fn copy_mirrors(&mut self, all: &Self, is_own: impl Fn(&str) -> bool) {
+        self.mirrors =
+            all.mirrors.clone().into_iter().filter(|(_, one)| is_own(&one.definition.stack)).collect();
+    }
+
     /// Takes the records that outlive the services with the selected names from `all`.
     pub(crate) fn with_data_of(self, all: &Self, is_own: impl Fn(&str) -> bool) -> Self {
         let data = all.data.iter().filter(|((service, _), _)| is_own(service));
@@ -127,6 +139,7 @@ impl VolumeStore {
             data: self.data.into_iter().collect(),
             released_volumes: self.released_volumes.into_iter().collect(),
             removed_mounts: self.removed_mounts.into_iter().collect(),
+            mirrors: self.mirrors.values().cloned().collect(),
         }
     }
 
@@ -138,6 +151,7 @@ impl VolumeStore {
             data: lists.data.into_iter().collect(),
             released_volumes: lists.released_volumes.into_iter().collect(),
             removed_mounts: lists.removed_mounts.into_iter().collect(),
+            mirrors: lists.mirrors.into_iter().map(|one| (one.name.clone(), one)).collect(),
         }
     }
 }

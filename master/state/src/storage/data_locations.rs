@@ -11,6 +11,8 @@ use skein_common::{
     service::{Mount, Storage},
 };
 
+use super::mirrors::MirrorCommand;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DataKind {
     Volume,
@@ -65,6 +67,8 @@ pub enum DataCommand {
     Recreate(Vec<(NodeId, String)>),
     /// Replaces the device files that these nodes are known to lack.
     MissingDevices(Vec<(NodeId, BTreeSet<String>)>),
+    /// Changes the mirror with this name.
+    Mirror(String, MirrorCommand),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ use skein_common::{
 
 pub use crate::storage::volume_backups::BackupSource;
 use crate::storage::{
-    backup_holders::BackupHolders, data_locations::VolumeMove, operations::Operation,
+    backup_holders::BackupHolders, data_locations::VolumeMove, mirrors::Conversion, operations::Operation,
     volume_backups::VolumeCommand,
 };
 
@@ -127,6 +127,9 @@ pub struct MoveWork {
     /// Set once the task has activated its paused source: the node's `user_revision` at that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_at: Option<Revision>,
+    /// Then `from` can also be the task's node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<Conversion>,
 }
 
 /// A task takes a subset of these steps, in this order.
@@ -269,6 +272,7 @@ pub enum VolumeEffect {
     Operation(Arc<Operation>),
     /// The replicas switch to the copies of their volumes.
     Moved(VolumeMove),
+    Converted(VolumeMove, Conversion),
     /// As a user would set it. It has no effect if that would be rejected.
     Availability {
         node: NodeId,

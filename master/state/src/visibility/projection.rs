@@ -63,6 +63,7 @@ impl ClusterState {
         self.sizes = filtered(&all.sizes, |id, _| own.contains(id));
         self.demand = filtered(&all.demand, |(id, _), _| own.contains(id));
         self.volumes.copy_replicas(&all.volumes, |id| own.contains(id));
+        self.volumes.copy_mirrors(&all.volumes, |stack| scope.includes(stack));
         self.handovers = filtered(&all.handovers, |_, one| own.contains(&one.from) && own.contains(&one.to));
         self.volume_tasks.tasks = filtered(&all.volume_tasks.tasks, |_, task| scope.includes(&task.stack));
         own.iter().filter_map(|id| all.service(*id)).for_each(|service| self.put_service(service.clone()));

@@ -8,12 +8,13 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skein_storage::{Status, arbiter, spec};
+use skein_storage_protocol::{CopyStatus, paths};
 
 const RECORD_BYTES: u64 = 256;
 const LOG_BYTES: u64 = 256 << 10;
@@ -25,7 +26,7 @@ fn main() -> io::Result<()> {
     if std::env::args().nth(1).as_deref() == Some("write") {
         return write_ledger();
     }
-    let listener = UnixListener::bind(arbiter::SOCKET)?;
+    let listener = UnixListener::bind(paths::ARBITER)?;
     thread::spawn(move || {
         (0..).zip(listener.incoming()).for_each(|(number, caller)| drop(relay(number, caller)));
     });
@@ -80,15 +81,17 @@ fn relay(number: u64, caller: io::Result<UnixStream>) -> io::Result<()> {
 fn supervise_writer() {
     loop {
         let status =
-            fs::read(spec::status_file("db")).ok().and_then(|json| serde_json::from_slice(&json).ok());
-        let is_serving = status.is_some_and(|status: Status| status.is_serving);
+            fs::read(paths::status_file("db")).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let is_serving = status.is_some_and(|status: CopyStatus| status.is_serving);
         let mut writer = WRITER.lock();
         writer.take_if(|child| !matches!(child.try_wait(), Ok(None)));
         match writer.as_mut() {
             Some(child) if !is_serving => child.stdin = None,
             None if is_serving => {
-                *writer =
-                    Command::new("/rig/replication-guest").arg("write").stdin(Stdio::piped()).spawn().ok();
+                // Like a container, it keeps the mount in a namespace of its own.
+                let wrapper = if Path::new("/rig/unconfined").exists() { "env" } else { "unshare -m" };
+                let script = format!("exec {wrapper} /rig/replication-guest write");
+                *writer = Command::new("sh").args(["-c", &script]).stdin(Stdio::piped()).spawn().ok();
             }
             _ => {}
         }
@@ -100,9 +103,8 @@ fn supervise_writer() {
 /// Stores each ID, and acknowledges it after `fdatasync`. Half of them extend the file `ledger`, which commits ext4's
 /// journal. The others overwrite zeros in `log`, as a database does, which needs only a flush.
 fn write_ledger() -> io::Result<()> {
-    fs::write("/sys/fs/cgroup/writers/cgroup.procs", "0")?;
     fs::write("/proc/self/oom_score_adj", "0")?;
-    std::env::set_current_dir(spec::mount_point("db"))?;
+    std::env::set_current_dir(paths::mount_point("db"))?;
     // Fails if nothing is mounted.
     fs::metadata("lost+found")?;
     let open = |name| File::options().create(true).write(true).truncate(false).open(name);

@@ -51,7 +51,11 @@ fn stored_names(code: &str) -> Vec<String> {
 
 #[test]
 fn every_stored_name_has_a_feature_level() {
-    let is_stored = |path: &str| path.starts_with("common/src/") || path.starts_with("master/state/src/");
+    let is_stored = |path: &str| {
+        ["common/src/", "master/state/src/", "agent/storage/protocol/src/"]
+            .iter()
+            .any(|root| path.starts_with(root))
+    };
     let files = sources().into_iter().filter(|file| file.is_rust() && is_stored(&file.path));
     let found: BTreeSet<_> = files.flat_map(|file| stored_names(file.without_tests())).collect();
     let list = std::fs::read_to_string(workspace().join(LIST)).expect("the list");

@@ -117,7 +117,7 @@ async fn remove_with_older_masters(
     }
     let listed = app.api.volumes().await?;
     for volume in listed.volumes.iter().filter(|volume| request.volumes.contains(&volume.name)) {
-        app.api.remove_volume(&volume.node, &volume.name).await?;
+        app.api.remove_volume(&volume.node, &volume.name, false).await?;
         report(app, &format!("{} removed from {}", volume.name, volume.node))?;
     }
     check_volumes(&Vec::from_iter(

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     data_placement::{DataPin, PlannedNodes, Replica, has_project_data, keeps_replicas_together},
-    disruption,
+    disruption, mirrors,
     node_loss::reserve_for_stopped,
     scheduler::{
         BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementDecision, PlacementExplanation, PlacementGroup,
@@ -298,12 +298,13 @@ impl<'a> PlanDraft<'a> {
         if self.plan.jobs.iter().any(|step| step.service == waiting.service) {
             return false;
         }
-        if let Some(earlier) = run.and_then(|run| replaced_run(self.state, run)) {
-            self.explain(waiting, &format!("waiting for {earlier} to stop"));
-            return false;
-        }
-        if let Some(cause) = volume_task.or_else(|| self.volume_task_of_sharer(waiting)) {
-            self.explain(waiting, &cause.to_string());
+        let earlier = run.and_then(|run| replaced_run(state, run));
+        let cause = earlier.map(|earlier| format!("waiting for {earlier} to stop"));
+        let cause = cause
+            .or_else(|| Some(volume_task.or_else(|| self.volume_task_of_sharer(waiting))?.to_string()))
+            .or_else(|| mirrors::wait(state, state.spec(waiting.service, waiting.generation)?));
+        if let Some(text) = cause {
+            self.explain(waiting, &text);
             return false;
         }
         if waiting.replica(self.state).is_some_and(Replica::awaits_sharer) {

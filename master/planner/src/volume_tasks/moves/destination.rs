@@ -116,6 +116,7 @@ impl VolumePlanner {
             stopped_at: Timestamp::default(),
             restarts: 0,
             paused_at: None,
+            conversion: None,
         })
     }
 
@@ -127,7 +128,12 @@ impl VolumePlanner {
             && instances.any(|one| one.occupies().is_some() || (one.is_live() && one.node.is_none()))
     }
 
-    fn check_fit(&self, replicas: &[ReplicaKey], to: NodeId, planned: &[PlannedMove]) -> Result<(), String> {
+    pub(super) fn check_fit(
+        &self,
+        replicas: &[ReplicaKey],
+        to: NodeId,
+        planned: &[PlannedMove],
+    ) -> Result<(), String> {
         let state = &*self.state;
         let all = planned.iter().copied().chain(replicas.iter().map(|replica| (*replica, to)));
         let all: Vec<_> = all.filter(|(replica, _)| self.is_wanted(*replica)).collect();
@@ -162,6 +168,8 @@ impl VolumePlanner {
         let is_anonymous = |name: &String| {
             volumes.all_data().any(|(_, one)| one.kind == DataKind::AnonymousVolume && one.source == *name)
         };
-        work.replicas.iter().any(is_stale) || work.volumes.iter().all(is_anonymous)
+        work.conversion.is_some()
+            || work.replicas.iter().any(is_stale)
+            || work.volumes.iter().all(is_anonymous)
     }
 }

@@ -31,6 +31,10 @@ use crate::{
 pub(super) fn check(state: &ClusterState, new: &NetworkingConfig) -> Result<(), Rejection> {
     check_ranges(state, new)?;
     let (from, to) = (state.network_mode(), new.mode());
+    if let Some(mirror) = state.volumes().mirrors().next().filter(|_| to < from || !new.encryption()) {
+        let message = format!("the replicated {} must stay in the encrypted tunnel", mirror.describe());
+        return Err(precondition(Precondition::InUse, message));
+    }
     if from == to {
         return Ok(());
     }

@@ -68,6 +68,8 @@ fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
         && (instance.observed.exit_code == Some(0) || has_written_files || accepts_copies(instance))
         && pinned.is_none();
     let runs = (instance.observed.progress.phase.is_running() || has_completed) && !instance.lost;
+    let mirror = step.state.spec_of(instance).and_then(|spec| step.state.volumes().mirror_of(spec));
+    let node = mirror.map_or(node, |mirror| mirror.record.primary);
     if !runs || pinned == Some(node) || step.state.service(instance.service).is_none() {
         return;
     }

@@ -24,7 +24,7 @@ use crate::{
         instances::observe::progress::{self, ProgressEvent, ProgressOutcome},
         jobs::job,
         networks, node_available, precondition,
-        volumes::{lost_data, volume_tasks},
+        volumes::{lost_data, mirrors, volume_tasks},
     },
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     state::{ClusterState, volumes},
@@ -122,6 +122,7 @@ fn replace_node(
 ) {
     forget_instances(step, before.id);
     step.state.move_pins(before.id, id);
+    mirrors::rename_node(step, before.id, id);
     step.drop_node(before.id);
     node_keys::revoke_replaced(step, before.id);
     let node = Node {
@@ -253,8 +254,10 @@ pub(in crate::apply) fn delete(
     if !force {
         check_idle(step.state, &node)?;
     }
+    mirrors::check_removal(step.state, &node)?;
     pool_verification::on_node_removed(step, &node);
     pool_nodes::on_node_removed(step, &node);
+    mirrors::on_node_removed(step, id);
     lost_data::on_node_removed(step, &node);
     forget_instances(step, id);
     let volumes = step.state.volumes().pinned_to(id);

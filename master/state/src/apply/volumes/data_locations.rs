@@ -10,12 +10,16 @@ use skein_common::{
     service::Generation,
 };
 
+use super::mirrors;
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition, workloads::service::changeable},
     capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
     state::{ClusterState, DataKind, DataRecord, Service, VolumeRecord},
-    storage::data_locations::{DataCommand, FoundData, VolumeMove},
+    storage::{
+        data_locations::{DataCommand, FoundData, VolumeMove},
+        mirrors::{Conversion, MirrorPhase},
+    },
 };
 
 pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand) -> ApplyCommandResult {
@@ -33,6 +37,7 @@ pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand
                 step.put_node(Node { missing_devices: missing.clone(), ..Node::clone(before) });
             }
         }
+        DataCommand::Mirror(name, command) => mirrors::apply(step, name, command)?,
         DataCommand::Move(change) => {
             check_unused(step.state, change)?;
             move_volumes(step, change)?;
@@ -114,6 +119,32 @@ fn check_unused(state: &ClusterState, change: &VolumeMove) -> Result<(), Rejecti
         "a service was started or changed during the move, so the data stays on {node}: stop it, then retry"
     );
     Err(precondition(Precondition::InUse, message))
+}
+
+/// Switches replicas between ordinary volumes and their copies on a mirror.
+pub(super) fn convert(
+    step: &mut ApplyContext<'_>,
+    change: &VolumeMove,
+    conversion: &Conversion,
+) -> Result<(), Rejection> {
+    check_unused(step.state, change)?;
+    mirrors::end_conversion(step, conversion, &change.volumes, Some(change.to))?;
+    let joins = conversion.phase == MirrorPhase::Joining;
+    if joins {
+        step.state.leave_originals(change.from, &change.volumes);
+    }
+    for &(id, slot) in &change.replicas {
+        let service = changeable(step.state, id, None)?;
+        if joins {
+            step.state.volumes.add_stale_copy((id, slot), change.from);
+        } else {
+            step.state.settle_retained(&service, slot, Some(change.to));
+            step.state.volumes.relocate((id, slot), change.from, change.to);
+        }
+        remove_containers(step, &service, slot, change.from);
+        step.put_service(service);
+    }
+    Ok(())
 }
 
 pub(in crate::apply) fn move_volumes(

@@ -11,7 +11,7 @@ use skein_common::{
     node::{Liveness, Node},
 };
 
-use super::{data_locations, volume_backups};
+use super::{data_locations, mirrors, volume_backups};
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition},
     capability::Capability,
@@ -84,6 +84,7 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
             step.state.forget_origins(moved.to, &moved.volumes);
             data_locations::apply(step, &DataCommand::Move(moved.clone()))?;
         }
+        VolumeEffect::Converted(moved, conversion) => data_locations::convert(step, moved, conversion)?,
         // See `node::follow_operation`.
         VolumeEffect::Availability { .. } => {}
         VolumeEffect::Operation(operation) => {
@@ -121,6 +122,12 @@ fn set_holders(step: &mut ApplyContext<'_>, backup_holders: BackupHolders) {
 
 /// Records the effects of a task that do not belong to a replica.
 fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
+    // Each attempt may stop the services, so only a user repeats it.
+    if let (VolumeWork::Move(work), TaskStep::Failed | TaskStep::Canceled) = (&task.work, task.step)
+        && let Some(conversion) = &work.conversion
+    {
+        let _is_withdrawn = mirrors::end_conversion(step, conversion, &work.volumes, None);
+    }
     match (&task.work, task.step) {
         // After a failed or partial restore, a recreated volume still lacks its data. The container that loads a dump
         // has already reported the origins.

@@ -110,7 +110,7 @@ impl ClusterState {
         }
     }
 
-    fn change_retained(
+    pub(super) fn change_retained(
         &mut self,
         is_affected: impl Fn(&VolumeRecord) -> bool,
         change: impl Fn(&mut VolumeRecord),
@@ -290,6 +290,7 @@ impl ClusterState {
     }
 
     pub(crate) fn forget_volume(&mut self, node: NodeId, volume: &str) {
+        self.forget_mirrored(node, volume);
         self.volumes.released_volumes.remove(&(node, volume.to_owned()));
         self.change_data(|_, record| record.node == node && record.source == volume, |_| None);
         self.change_retained(

@@ -127,6 +127,11 @@ impl<'a> VolumeIndex<'a> {
                 add(record.kind, record.source.clone(), owner.clone(), self.need_of(owner, record));
             }
         }
+        for (volume, stack, need) in self.copies_on(node) {
+            if !found.iter().any(|((_, source, _), need)| source == volume && *need != DataNeed::LeftBehind) {
+                found.insert((DataKind::Volume, volume.clone(), stack.clone()), need);
+            }
+        }
         let is_spare =
             |id: &NodeId| *id != node && self.state.node(*id).is_some_and(|other| other.is_durable());
         for image in self
@@ -182,7 +187,8 @@ impl<'a> VolumeIndex<'a> {
         let anonymous =
             anonymous.map(|volume| (DataKind::AnonymousVolume, volume.name.clone(), &volume.target));
         let record = |(kind, source, target): (_, String, &String)| DataRecord {
-            node: names.node.id,
+            // An instance on a former primary can still report.
+            node: self.mirror_with(&source).map_or(names.node.id, |mirror| mirror.record.primary),
             kind,
             origin: reported.iter().find(|volume| volume.name == source).map(|volume| volume.origin.clone()),
             source,

@@ -90,11 +90,15 @@ impl<'a> VolumeIndex<'a> {
         })
     }
 
-    /// The nodes with a stale copy of the slot's volumes.
+    /// The nodes with a stale copy of the slot's volumes. On the primary of a mirror, that hides such a copy.
     #[must_use]
     pub fn former_copies(self, service: ServiceId, slot: Slot) -> BTreeSet<NodeId> {
         let known = self.store.backups.get(&(service, slot));
-        known.map(|known| known.former_copies.clone()).unwrap_or_default()
+        let mut nodes = known.map(|known| known.former_copies.clone()).unwrap_or_default();
+        if let Some(mirror) = self.state.service(service).and_then(|one| self.mirror_of(&one.spec)) {
+            nodes.remove(&mirror.record.primary);
+        }
+        nodes
     }
 
     /// The nodes on which a replica would find a stale copy of its volumes, whichever replica has left it there.

@@ -40,6 +40,10 @@ impl VolumeStore {
         stale.remove(&to);
     }
 
+    pub(crate) fn add_stale_copy(&mut self, replica: (ServiceId, Slot), node: NodeId) {
+        Arc::make_mut(self.backups.entry(replica).or_default()).former_copies.insert(node);
+    }
+
     /// Records a volume that no service has mounted yet.
     pub(crate) fn adopt(&mut self, record: VolumeRecord) {
         self.retained_volumes.insert(record);

@@ -30,7 +30,7 @@ async fn join_guest(cluster: &Deployment) -> Result<Guest> {
     node.write("/mnt/hardened.conf", [HARDENED, more].concat())?;
     let files = "skein_*_amd64.deb skein-[0-9]*-x86_64.tar.gz scripts hardened.conf";
     node.run(&format!("cd /mnt; tar -cf guest.tar {files} -C /opt/images sample.tar")).await?;
-    let guest = Guest::boot(&cluster.machines, &cluster.directory().join("guest.tar")).await?;
+    let guest = Guest::start(&cluster.machines, "guest", 9, &cluster.directory().join("guest.tar")).await?;
     guest
         .run("cp hardened.conf /etc/sysctl.d/; systemctl restart systemd-sysctl; systemctl restart docker")
         .await?;
