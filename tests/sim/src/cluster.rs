@@ -207,6 +207,7 @@ pub struct SimCluster {
     /// The state before each step of the story.
     state_backups: Vec<ClusterState>,
     data: DataLedger,
+    mirror: volumes::mirrors::MirrorLedger,
     bindings: bindings::Bindings,
     project: projects::ProjectLedger,
     snapshot: Option<snapshots::MachineSnapshot>,
@@ -264,6 +265,7 @@ impl SimCluster {
             node_restores: Default::default(),
             state_backups: Vec::new(),
             data: DataLedger::default(),
+            mirror: Default::default(),
             bindings: bindings::Bindings::default(),
             project: projects::ProjectLedger::default(),
             snapshot: None,
@@ -482,4 +484,5 @@ pub enum ProposalOrigin {
     Registration { stream: StreamId },
     User { sequence: u64 },
     StackClient { version: usize },
+    StorageHelper { call: u64 },
 }

@@ -47,6 +47,8 @@ pub enum Excuse {
     Expired,
     /// The replica had to leave unnamed storage behind, and the user was warned.
     WarnedDeparture,
+    /// The standby has taken over the replicated volume that the container uses.
+    FormerPrimary,
     /// The machine has data or a master.
     PreciousMachine,
     /// The provider has omitted the machine from its list, so the cluster may have lost its record of it.

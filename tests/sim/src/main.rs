@@ -70,7 +70,7 @@ fn main() -> ExitCode {
     let survey = args.workload.survey_with((args.seed..).take(args.count), |seed, outcome| {
         args.save.iter().for_each(|directory| save(directory, seed, outcome));
     });
-    println!("{}", survey.coverage);
+    println!("{}\n{:?}", survey.coverage, survey.happened);
     let mut code = ExitCode::SUCCESS;
     for (promise, seeds) in survey.violations {
         println!("{promise:?}: broken by {} of {} seeds", seeds.len(), args.count);

@@ -17,6 +17,10 @@ pub enum Promise {
     DataStaysWithReplica,
     /// Services that mount one volume see each other's data.
     VolumesAreShared,
+    /// A container finds every write that a replicated volume has acknowledged.
+    AcknowledgedWritesAreKept,
+    /// At most one machine acknowledges writes to a replicated volume.
+    VolumesHaveOneWriter,
     /// Nothing uses a volume while it is restored, or while it is saved with `stop`.
     BackupsAreConsistent,
     /// Volumes that were lost or rolled back are not backed up over their earlier data.

@@ -6,6 +6,7 @@
 mod app;
 mod hardship;
 mod lifetime;
+mod mirrors;
 mod moves;
 mod project;
 mod release;
@@ -23,6 +24,7 @@ pub use self::{
         listen_on, migration, set_version,
     },
     hardship::{Conditions, Fault, Hardship},
+    mirrors::{MirrorAction, MirrorRole},
     project::{Checkout, ComposeCommand, PROJECT, Part, SEED_COMMAND},
     release::{Release, STACK, STACK_HOST},
     stored::StoredStory,
@@ -96,6 +98,7 @@ pub enum Action {
         target: usize,
         to: usize,
     },
+    Mirror(MirrorAction),
     /// The selected machine is destroyed, and the user removes its node by force.
     RemoveMachine(usize),
     Snapshot {

@@ -21,6 +21,8 @@ pub enum Workload {
     Unattended,
     /// A story that ends with the loss of a machine, which must have the predicted consequences.
     Forecast,
+    /// A story in which two services share a replicated volume, and its nodes fail.
+    Replicated,
     /// Services under a fault every few seconds, judged by the invariants.
     Storm,
     /// A storm with jobs.
@@ -46,6 +48,7 @@ impl Workload {
             Self::Story => return SimCluster::play(&Story::drawn(seed)),
             Self::Unattended => return SimCluster::play(&Story::unattended(seed)),
             Self::Forecast => return SimCluster::play(&Story::with_forecast(seed)),
+            Self::Replicated => return SimCluster::play(&Story::replicated(seed)),
             Self::Storm => (false, false),
             Self::StormWithJobs => (true, false),
             Self::MixedStorm => (seed % 4 != 3, true),
@@ -89,6 +92,7 @@ impl Workload {
             Self::Story => Some(shrink(Story::drawn(seed), fails)),
             Self::Unattended => Some(shrink(Story::unattended(seed), fails)),
             Self::Forecast => Some(shrink(Story::with_forecast(seed), fails)),
+            Self::Replicated => Some(shrink(Story::replicated(seed), fails)),
             _ => None,
         };
         let mut outcome = story.as_ref().map_or_else(|| self.run(seed), SimCluster::play);

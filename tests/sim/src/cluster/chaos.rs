@@ -169,6 +169,7 @@ impl SimCluster {
         let killed: Vec<_> = self.nodes[node].engine.running().map(|each| each.instance).collect();
         killed.into_iter().for_each(|instance| self.record_failure(instance));
         self.nodes[node].engine.power_cut(now);
+        self.power_off_copy(node);
         self.nodes[node].silence = self.now..until;
         self.at(until, SimEvent::NodeBoots { node });
         if let Some(master) = self.master_on(node) {

@@ -19,6 +19,7 @@ use skein_common::{
     instance::{ObservedVolume, PortBinding, assignment::Assignment},
     service::{ContainerSpec, Mount, MountKind, Protocol},
 };
+use skein_storage_protocol::paths;
 
 use crate::{
     rng::SimRng,
@@ -59,6 +60,11 @@ pub fn port(container: &ContainerSpec) -> u16 {
 /// Whether the container exits when its work is done, although its service is no job.
 pub fn is_seed(container: &ContainerSpec) -> bool {
     container.command == [SEED_COMMAND]
+}
+
+/// Whether the assignment has a directory of a replicated volume.
+pub fn uses_mirror(container: &ContainerSpec) -> bool {
+    container.mounts.iter().any(|mount| paths::split(&mount.source).is_some())
 }
 
 /// A simulated path at home ends in the name of its volume, by which backups and restores know it.
@@ -307,7 +313,9 @@ impl SimEngine {
     pub fn directory(&self, id: &str) -> Option<Directory> {
         let assignment = self.assignments.get(id)?;
         let (kind, name) = match assignment.container.mounts.first() {
-            Some(mount) if mount.source == NETWORK_SHARE => return None,
+            Some(mount) if mount.source == NETWORK_SHARE || uses_mirror(&assignment.container) => {
+                return None;
+            }
             Some(mount) if mount.options.home.is_some() => {
                 (DirectoryKind::Volume, source_of(mount).to_owned())
             }

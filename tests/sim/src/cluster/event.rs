@@ -8,7 +8,7 @@ use skein_agent_core::{
 };
 use skein_common::InstanceId;
 use skein_master_leader::{effect::Effect, epoch::LeaderEpoch};
-use skein_master_state::storage::volume_tasks::VolumeTask;
+use skein_master_state::{CommandKind, storage::volume_tasks::VolumeTask};
 
 use super::{
     SimCluster,
@@ -58,6 +58,9 @@ pub enum SimEvent {
     MachineReclaimed { node: usize },
     DriveVolumes { master: usize, epoch: LeaderEpoch },
     VolumeStep { master: usize, epoch: LeaderEpoch, task: Arc<VolumeTask> },
+    RunStorage { node: usize },
+    MirrorCallArrives { node: usize, call: u64, kind: Box<CommandKind> },
+    ReplaceStandby,
     Observe,
     EvaluateAlerts,
     DemandChanges,
@@ -78,12 +81,10 @@ pub enum SimEvent {
 impl SimCluster {
     pub(super) fn handle_sim_event(&mut self, event: SimEvent) {
         match event {
-            SimEvent::Deliver { stream, way: Direction::ToMaster, message } => {
-                self.master_receives(stream, message);
-            }
-            SimEvent::Deliver { stream, way: Direction::ToAgent, message } => {
-                self.agent_receives(stream, message);
-            }
+            SimEvent::Deliver { stream, way, message } => match way {
+                Direction::ToMaster => self.master_receives(stream, message),
+                Direction::ToAgent => self.agent_receives(stream, message),
+            },
             SimEvent::Dial { node, life } => self.dial(node, life),
             SimEvent::Beat { node, life } => self.beat(node, life),
             SimEvent::Wake { node, life } => self.wake(node, life),
@@ -129,6 +130,9 @@ impl SimCluster {
             SimEvent::MachineReclaimed { node } => self.destroy(node),
             SimEvent::DriveVolumes { master, epoch } => self.drive_volumes(master, epoch),
             SimEvent::VolumeStep { master, epoch, task } => self.finish_volume_step(master, epoch, &task),
+            SimEvent::RunStorage { node } => self.run_storage(node),
+            SimEvent::MirrorCallArrives { node, call, kind } => self.mirror_call_arrives(node, call, *kind),
+            SimEvent::ReplaceStandby => _ = self.replace_standby(),
             SimEvent::EvaluateAlerts => self.watch_alerts(),
             SimEvent::Observe => self.observe(),
             SimEvent::DemandChanges => self.change_demand(),

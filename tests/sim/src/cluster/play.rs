@@ -111,6 +111,7 @@ impl SimCluster {
                 let mut spec = app.spec();
                 spec.autoscale = (app.name == AUTOSCALED).then(|| Box::new(autoscale::policy()));
                 listen_on(&mut spec, 80);
+                self.admit_mirror(&spec)?;
                 self.apps.insert(app.name, app);
                 self.ask(UserCommand::Create(Arc::new(spec)));
                 format!("deploy {app}")
@@ -163,6 +164,7 @@ impl SimCluster {
             Action::RestoreLostNode => self.restore_lost_node()?,
             Action::DrainWithData(machine) => self.drain_with_data(machine)?,
             Action::MoveData { target, to } => self.move_data(target, to)?,
+            Action::Mirror(action) => self.perform_on_mirror(action)?,
             Action::RemoveMachine(number) => self.remove_machine(number)?,
             Action::Snapshot { machine, restarts_agent } => self.take_snapshot(machine, restarts_agent)?,
             Action::RevertMachine => self.revert_machine()?,

@@ -4,6 +4,7 @@ pub(super) mod backups;
 pub(super) mod bindings;
 pub(super) mod data;
 pub(super) mod holders;
+pub(super) mod mirrors;
 pub(super) mod moves;
 pub(super) mod operations;
 pub(super) mod storage;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use skein_common::service::{
     BackupMethod, BackupPolicy, ContainerSpec, DataPolicy, Mount, MountKind, MountOptions, PortPublishing,
     PortSpec, PreStartStep, Probe, ProbeTest, ProcessOverrides, Protocol, Route, ServiceAvailability,
-    ServiceMode, ServiceSpec, UpdateOrder,
+    ServiceMode, ServiceSpec, UpdateOrder, VolumeReplication,
 };
 
 use super::Name;
@@ -54,6 +54,8 @@ enum Storage {
     ProjectDirectory,
     ImageVolume,
     NetworkShare,
+    /// A replicated volume, which all such services share.
+    Replicated,
 }
 
 impl App {
@@ -85,6 +87,15 @@ impl App {
         Self { storage: Some(Storage::SharedVolume), stops_for_backups: true, ..self }
     }
 
+    pub(super) fn replicated(name: &'static str, rng: &mut SimRng) -> Self {
+        Self {
+            replicas: 1,
+            storage: Some(Storage::Replicated),
+            stops_for_backups: false,
+            ..Self::drawn(name, rng)
+        }
+    }
+
     /// The variants of this service that have one setting less.
     pub fn simplified(self) -> impl Iterator<Item = Self> {
         let variants = [
@@ -112,6 +123,10 @@ impl App {
             spec.data =
                 Some(Box::new(DataPolicy { shared: ["/data".to_owned()].into(), ..DataPolicy::default() }));
         }
+        if let Some(mount) = self.mount().filter(|_| self.storage == Some(Storage::Replicated)) {
+            let request = VolumeReplication { replicated: true, size_bytes: 1 << 30 };
+            spec.data.get_or_insert_default().replication.insert(mount.source, request);
+        }
         if self.reservation {
             spec.resources.reservation.memory_bytes = 2_560 << 20;
         }
@@ -131,6 +146,7 @@ impl App {
         let (kind, source) = match self.storage? {
             Storage::OwnVolume => (MountKind::Volume, format!("{}-data", self.name)),
             Storage::SharedVolume => (MountKind::Volume, "media".to_owned()),
+            Storage::Replicated => (MountKind::Volume, "ledger".to_owned()),
             Storage::BindMount => (MountKind::Bind, format!("/srv/{}", self.name)),
             Storage::ProjectDirectory => (MountKind::Volume, format!("{}_project.data", self.name)),
             Storage::NetworkShare => (MountKind::Bind, NETWORK_SHARE.to_owned()),
@@ -160,6 +176,7 @@ impl fmt::Display for App {
         }
         let settings = [
             (self.storage == Some(Storage::ImageVolume), "an image volume"),
+            (self.storage == Some(Storage::Replicated), "replication"),
             (self.name == AUTOSCALED, "autoscaling"),
             (self.route, "a route"),
             (self.reservation, "a reservation"),

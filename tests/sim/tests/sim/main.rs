@@ -6,6 +6,7 @@
 
 mod isolation;
 mod lost_nodes;
+mod mirrors;
 mod moves;
 mod stored;
 mod visibility;

@@ -55,6 +55,7 @@ impl SimCluster {
             .or_else(|| self.unconverged_stack())
             .or_else(|| self.unconverged_project())
             .or_else(|| self.unconverged_backups())
+            .or_else(|| self.unconverged_mirror())
             .or_else(scaling)
             .or_else(services)
             .or_else(missing)

@@ -163,6 +163,7 @@ impl SimCluster {
         let is_drained =
             state.node(machine.id).is_some_and(|node| node.availability == Availability::Drained);
         let is_due = machine.system.is_in_maintenance() || machine.is_outdated;
+        let is_handed_over = state.volumes().mirror_of(spec).is_some();
         if is_requested {
             Some(Excuse::Requested)
         } else if is_outdated(state, instance)
@@ -170,12 +171,13 @@ impl SimCluster {
             && is_alone()
         {
             Some(Excuse::StopFirstUpdate)
-        } else if is_drained && is_due && (may_restart(spec) || spec.mode.is_per_node()) {
+        } else if is_drained && is_due && (may_restart(spec) || spec.mode.is_per_node() || is_handed_over) {
             Some(Excuse::Maintenance)
         } else if machine.is_interrupted {
             Some(Excuse::NodeOutage)
         } else {
-            escapes_kill(state, spec, instance).then_some(Excuse::OutOfMemory)
+            let shortage = escapes_kill(state, spec, instance).then_some(Excuse::OutOfMemory);
+            shortage.or_else(|| self.reason_to_follow_mirror(state, instance))
         }
     }
 

@@ -64,6 +64,9 @@ impl SimCluster {
         if node.withdrawn.is_some() && self.may_abandon_start(state, service, instance, change.lost) {
             return Some(Excuse::StalledStart);
         }
+        if let Some(excuse) = self.reason_to_follow_mirror(state, instance).filter(|_| !change.lost) {
+            return Some(excuse);
+        }
         if node.availability == Availability::Drained {
             return self.reason_to_drain(self.host_of(instance)?);
         }

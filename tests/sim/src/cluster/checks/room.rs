@@ -143,6 +143,9 @@ impl SimCluster {
             return self.machines().map(room).sum::<usize>() < size;
         }
         let is_full = |node: usize| !self.takes(node, instance, spec, 1);
+        if let Some(hosts) = self.hosts_of_mirror(spec) {
+            return hosts.into_iter().all(is_full);
+        }
         let storage = storage_of(&spec.name, &spec.container);
         let has_data = |node: usize| {
             let slot = if let Slot::Number(number) = instance.slot { number } else { 0 };

@@ -38,7 +38,7 @@ impl SimCluster {
         self.wall(self.masters[master].skew)
     }
 
-    fn command(&self, master: usize, actor: Actor, kind: CommandKind) -> Command {
+    pub(in crate::cluster) fn command(&self, master: usize, actor: Actor, kind: CommandKind) -> Command {
         Command { request: None, at: self.master_time(master), actor, kind }
     }
 
@@ -116,6 +116,9 @@ impl SimCluster {
                 self.registered(master, epoch, stream, applied.outcome.is_ok());
             }
             ProposalOrigin::User { sequence } => self.user_answered(sequence, applied.outcome),
+            ProposalOrigin::StorageHelper { call } => {
+                _ = self.mirror.responses.insert(call, applied.outcome.is_ok());
+            }
             ProposalOrigin::StackClient { version } => self.stack_client_answered(version, &applied),
         }
         self.close_removed_node_sessions(master, epoch);

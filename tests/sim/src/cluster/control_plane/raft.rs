@@ -118,6 +118,7 @@ impl SimCluster {
             if applied.outcome.is_ok() {
                 self.check_node_restores(&command);
                 self.record_moves(&command);
+                self.record_mirror_command(&command);
             }
             self.check_stack(&before, &command);
             self.check_project(&before, &command, &applied);

@@ -70,7 +70,9 @@ impl SimCluster {
             self.late_starts.insert(container.clone());
         }
         let now = self.node_time(node);
-        let outcome = self.nodes[node].engine.perform(&action, now, &mut self.dice);
+        let outcome = self
+            .wait_for_mirror(node, &action)
+            .and_then(|()| self.nodes[node].engine.perform(&action, now, &mut self.dice));
         self.note(format!(
             "{} {} → {}",
             self.nodes[node].name,

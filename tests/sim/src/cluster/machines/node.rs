@@ -26,6 +26,7 @@ use crate::{
         engine::SimEngine,
         network::{Direction, SimMessage, StreamId},
         reload,
+        volumes::mirrors::SimCopy,
     },
     rng::SimRng,
 };
@@ -49,6 +50,7 @@ pub struct SimNode {
     pub cut_until: u64,
     pub fault: Option<MachineFault>,
     pub engine: SimEngine,
+    pub copy: SimCopy,
     /// Number of starts of the agent. Results of actions from an earlier incarnation are dropped.
     pub life: u64,
     pub agent: Option<SimAgent>,
@@ -139,6 +141,7 @@ impl SimNode {
             cut_until: 0,
             fault: None,
             engine: SimEngine::default(),
+            copy: SimCopy::default(),
             life: 0,
             agent: None,
             checkpoint: AgentCheckpoint::default(),
