@@ -1,7 +1,7 @@
 //! Rule 4: kills the containers that can still reach a device after the host has unmounted it.
 //!
-//! Invariant: the kernel's mount tables decide, so a container is found whoever has started it. An unmount reaches every
-//! namespace that merely follows the host's, and a namespace that is created afterward cannot get the device.
+//! Invariant: the kernel's mount tables decide, so containers that Skein has not started count. An unmount reaches
+//! every namespace that merely follows the host's, and a namespace that is created later cannot get the device.
 
 use std::collections::BTreeSet;
 use std::{fs, io};

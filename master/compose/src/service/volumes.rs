@@ -110,7 +110,7 @@ fn replication(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<Volum
     let replicated = flag.boolean(report)?;
     let size_bytes = match section.get("size") {
         Some(size) => match amount::parse_bytes(&size.text(report)?) {
-            // A number without a unit is a number of bytes, which nobody means here.
+            // A number without a unit is a number of bytes, which is almost certainly a mistake.
             Ok(bytes) if bytes >= 1 << 20 => Ok(bytes),
             Ok(_) => Err(format!("the size is below 1M: {EXAMPLE}")),
             Err(message) => Err(message),
