@@ -19,19 +19,16 @@ use parking_lot::Mutex;
 use skein_common::{NodeId, VolumeTaskId, node::Liveness};
 use skein_master_consensus::store::Store;
 use skein_master_leader::volumes::VolumeLoop;
-use skein_master_planner::volume_tasks::{change, removal::replica_needing};
-use skein_master_state::{
-    AgentCapability,
-    state::DataKind,
-    storage::{volume_backups::VolumeChange, volume_tasks::VolumeEffect},
-};
+use skein_master_state::{AgentCapability, ClusterState, state::DataKind};
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::{
     sync::{Notify, mpsc},
     time::{Instant, sleep, timeout},
 };
 
-pub use self::{agent_task::VolumeStreams, driver::TaskOutcome, relay::HolderLinks, step::snapshot};
+pub use self::{
+    agent_task::VolumeStreams, driver::TaskOutcome, relay::HolderLinks, removals::Copies, step::snapshot,
+};
 use self::{
     driver::{AgentCall, TaskNews},
     moves::MoveStreams,
@@ -118,9 +115,21 @@ impl LeaderVolumes {
     }
 
     async fn query(&self, node: NodeId, task: Task) -> Result<v1::VolumeTaskResult, VolumeError> {
-        timeout(QUERY_TIMEOUT, self.call(node, task, &|_| {})).await.unwrap_or_else(|_| {
-            let (node, why) = (self.store.snapshot().node_name(node), "did not respond in time".to_owned());
-            Err(VolumeError::Unreachable { node, why })
+        self.query_in(&self.store.snapshot(), node, task).await
+    }
+
+    async fn query_in(
+        &self,
+        state: &ClusterState,
+        node: NodeId,
+        task: Task,
+    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+        let call = self.call_with_paths(state, node, task, Vec::new(), &|_| {});
+        timeout(QUERY_TIMEOUT, call).await.unwrap_or_else(|_| {
+            Err(VolumeError::Unreachable {
+                node: state.node_name(node),
+                why: "did not respond in time".to_owned(),
+            })
         })
     }
 
@@ -173,31 +182,5 @@ impl LeaderVolumes {
             }
             None => Ok(()),
         }
-    }
-
-    /// Deletes a volume that no replica needs. Replicas may run on the node again once their stale copies there are
-    /// completely deleted.
-    pub async fn remove(self: &Arc<Self>, node: NodeId, volume: String) -> Result<(), VolumeError> {
-        let state = self.store.snapshot();
-        if let Some(replica) = replica_needing(&state, node, &volume) {
-            return Err(VolumeError::InUse { volume, node: state.node_name(node), replica });
-        }
-        let adopted = self.adopted(node).contains(&volume);
-        // A device that cannot be set up has nothing to delete, and its node could not confirm that.
-        let mut blank = state.volumes().mirrors().filter(|one| one.is_blank() && one.record.primary == node);
-        if !blank.any(|one| one.definition.directories().any(|(shown, _)| shown == volume)) {
-            self.query(node, Task::RemoveVolume(v1::RemoveNodeVolume { name: volume.clone(), adopted }))
-                .await?;
-        }
-        let mut former = state.volumes().former_copies_on(node);
-        former.retain(|(.., volumes)| volumes.contains(&volume));
-        if !former.is_empty() {
-            let left = self.of_node(node).await?;
-            former.retain(|(.., volumes)| !left.iter().any(|one| volumes.contains(&one.name)));
-        }
-        let forget = |(service, slot, _)| change((service, slot), VolumeChange::FormerCopyDeleted { node });
-        let effects =
-            former.into_iter().map(forget).chain([VolumeEffect::VolumeDeleted { node, volume }]).collect();
-        self.decide(|planner| Ok(Some(planner.record(effects)))).await.map(drop)
     }
 }

@@ -6,11 +6,18 @@
 use std::{
     fs::{self, File},
     io,
-    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{MetadataExt as _, fchown},
+    },
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use rustix::{
+    fs::{CWD, RenameFlags, renameat_with},
+    io::Errno,
+};
 use skein_agent_core::RuntimeError;
 use skein_common::service::Mount;
 use skein_storage_protocol::{CopyStatus, paths};
@@ -25,7 +32,7 @@ const MOUNTED_WITHIN: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(50);
 /// Holds the content that restores have replaced, in a directory for each.
 const REPLACED: &str = "replaced";
-/// Marks a directory that has only a part of the image's files. It is inside, so that a restore removes it.
+/// Holds the image's files until they are complete. It is inside the volume, so that a restore removes it.
 const UNFILLED: &str = ".skein-unfilled";
 
 /// Whether the path is on a device that is mounted here, and accepts writes.
@@ -75,29 +82,64 @@ pub(crate) async fn wait_for(mounts: &[Mount]) -> Result<Vec<&Mount>, RuntimeErr
     Ok(empty)
 }
 
-/// Runs `copy`, unless the directory has been filled in the meantime. An interrupted copy is repeated.
+/// Has `copy` fill the source of a mount, unless the volume has been filled in the meantime. An interrupted copy is
+/// repeated.
 pub(crate) async fn fill(
     mount: &Mount,
-    copy: impl Future<Output = Result<(), RuntimeError>>,
+    copy: impl AsyncFnOnce(Mount) -> Result<(), RuntimeError>,
 ) -> Result<(), RuntimeError> {
-    // A second copy would overwrite the files of a container that the first has let start.
+    // Two copies would share their directory.
     static FILLING: Mutex<()> = Mutex::const_new(());
     let _turn = FILLING.lock().await;
     if wait_for(std::slice::from_ref(mount)).await?.is_empty() {
         return Ok(());
     }
-    let step = async |work: fn(&File, &Path) -> io::Result<()>| {
-        let path = PathBuf::from(&mount.source);
-        let done = async { spawn_blocking(move || work(&File::open(&path)?, &path.join(UNFILLED))).await? };
-        done.await.map_err(|error| {
-            RuntimeError::Failed(format!("failed to fill the volume at {}: {error}", mount.target))
-        })
-    };
-    step(|directory, mark| File::create(mark).and_then(|_| directory.sync_all())).await?;
-    copy.await?;
-    step(|directory, mark| {
-        rustix::fs::syncfs(directory)?;
-        fs::remove_file(mark).and_then(|()| directory.sync_all())
+    copy(Mount { source: format!("{}/{UNFILLED}", mount.source), ..mount.clone() }).await?;
+    let volume = PathBuf::from(&mount.source);
+    async { spawn_blocking(move || publish(&volume)).await? }.await.map_err(|error| {
+        RuntimeError::Failed(format!("failed to fill the volume at {}: {error}", mount.target))
     })
-    .await
+}
+
+/// Moves the image's files into place. Those of a `nocopy` service, which may be running, stay as they are.
+fn publish(volume: &Path) -> io::Result<()> {
+    let (directory, unfilled) = (File::open(volume)?, volume.join(UNFILLED));
+    rustix::fs::syncfs(&directory)?;
+    let root = unfilled.symlink_metadata()?;
+    for entry in fs::read_dir(&unfilled)? {
+        let entry = entry?;
+        match renameat_with(CWD, entry.path(), &directory, entry.file_name(), RenameFlags::NOREPLACE) {
+            Ok(()) | Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    fchown(&directory, Some(root.uid()), Some(root.gid()))?;
+    directory.set_permissions(root.permissions())?;
+    fs::remove_dir_all(unfilled)?;
+    directory.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn the_files_of_an_image_do_not_replace_those_of_a_service() {
+        let volume = tempfile::tempdir().unwrap();
+        let (volume, unfilled) = (volume.path(), volume.path().join(UNFILLED));
+        fs::create_dir(&unfilled).unwrap();
+        fs::set_permissions(&unfilled, fs::Permissions::from_mode(0o751)).unwrap();
+        for name in ["index", "logo"] {
+            fs::write(unfilled.join(name), "image").unwrap();
+        }
+        fs::write(volume.join("index"), "service").unwrap();
+        publish(volume).unwrap();
+        assert_eq!(
+            ["index", "logo"].map(|name| fs::read_to_string(volume.join(name)).unwrap()),
+            ["service", "image"]
+        );
+        assert_eq!((volume.metadata().unwrap().mode() & 0o777, unfilled.exists()), (0o751, false));
+    }
 }

@@ -203,8 +203,8 @@ impl Executor {
         let others = self.shared.assignments.lock().clone();
         self.project.prepare(assignment, &others, config).await?;
         for empty in directories::wait_for(&assignment.container.mounts).await? {
-            with_timeout(STEP_LIMIT, directories::fill(empty, self.runtime.fill_directory(config, empty)))
-                .await?;
+            let copy = async |mount| self.runtime.fill_directory(config, &mount).await;
+            with_timeout(STEP_LIMIT, directories::fill(empty, copy)).await?;
         }
         let names = assignment.container.options();
         let network = self.namespace_owner(assignment, &names.network_of).await?;

@@ -40,7 +40,12 @@ use super::{
         write::actor,
     },
 };
-use crate::{current_call, leadership::LeaderServices, status::CallError, volumes::VolumeError};
+use crate::{
+    current_call,
+    leadership::LeaderServices,
+    status::CallError,
+    volumes::{Copies, VolumeError},
+};
 
 /// Progress reports buffered for the caller. Further reports are dropped while the queue is full.
 const QUEUE: usize = 4;
@@ -97,17 +102,9 @@ impl VolumeService for Api {
         required(&[("node", &node), ("name", &name)])?;
         let state = self.present_state().await?;
         let node = read::node(&state, &node).map_err(CallError::from)?;
-        let mirror = state.volumes().mirror_with(&name);
-        if !all_copies && mirror.is_some_and(|mirror| mirror.record.primary == node.id) {
-            let on = &node.description.name;
-            return Err(CallError::from(VolumeError::Rejected(format!(
-                "{name} is replicated: to delete all its copies, add --all-copies; to free {on}, run skein node drain \
-                 {on}; to delete the original of a conversion, run docker volume rm {name} on {on}"
-            )))
-            .into());
-        }
+        let copies = if all_copies { Copies::All } else { Copies::OnNode };
         current_call::record_changed_object(|| format!("volume {name} on {}", node.description.name));
-        leader.volumes.remove(node.id, name).await.map_err(CallError::from)?;
+        leader.volumes.remove(node.id, name, copies).await.map_err(CallError::from)?;
         Ok(Response::new(v1::RemoveVolumeResponse {}))
     }
 

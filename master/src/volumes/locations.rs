@@ -18,10 +18,12 @@ use skein_master_state::{
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::time::{sleep, timeout};
 
-use super::{LeaderVolumes, VolumeError};
+use super::{Copies, LeaderVolumes, VolumeError};
 
 /// Shorter than the CLI's timeout for one attempt of a write.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The check of the requirements for replication starts a unit, loads modules and syncs a file.
+const SUPPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Each node responds on a connection of its own.
 const CONCURRENT_SURVEYS: usize = 256;
 const EXPIRY_INTERVAL: Duration = Duration::from_mins(10);
@@ -85,7 +87,8 @@ impl LeaderVolumes {
             let replication = request.checks_replication.then(|| result.replication.unwrap_or_else(old));
             Some(v1::NodeStorage { node_id, found: result.storage, unsupported, replication })
         };
-        let queries = stream::iter(request.node_ids).map(|id| timeout(SURVEY_TIMEOUT, query(id)));
+        let limit = if request.checks_replication { SUPPORT_TIMEOUT } else { SURVEY_TIMEOUT };
+        let queries = stream::iter(request.node_ids).map(|id| timeout(limit, query(id)));
         let responses: Vec<_> = queries.buffer_unordered(CONCURRENT_SURVEYS).collect().await;
         v1::SurveyStorageResponse { nodes: responses.into_iter().flatten().flatten().collect() }
     }
@@ -163,7 +166,7 @@ impl LeaderVolumes {
         }
         if let Err(VolumeError::Exists { .. }) = absence {
             tracing::info!(volume, "deleting an expired anonymous volume");
-            return self.remove(node, volume).await;
+            return self.remove(node, volume, Copies::OnNode).await;
         }
         absence?;
         self.decide(|planner| Ok(Some(planner.record(vec![VolumeEffect::VolumeDeleted { node, volume }]))))

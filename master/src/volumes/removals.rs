@@ -1,4 +1,4 @@
-//! Deletes the volumes of removed stacks.
+//! Deletes single volumes, and those of removed stacks.
 //!
 //! Invariant: a volume that cannot be deleted now is reported and kept. It is never deleted later, when the stack may be
 //! using it again. A new leader repeats the deletions that have no verdict.
@@ -8,12 +8,19 @@ use std::{error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream};
 use skein_common::NodeId;
-use skein_master_planner::volume_tasks::removal::{belongs_to_others, replica_needing};
+use skein_master_planner::{
+    mirrors,
+    volume_tasks::{
+        change,
+        removal::{belongs_to_others, replica_needing},
+    },
+};
 use skein_master_state::{
     CommandKind,
-    storage::volume_tasks::VolumeEffect,
+    storage::{mirrors::MirrorCommand, volume_backups::VolumeChange, volume_tasks::VolumeEffect},
     workloads::lifecycle::{RemovalPhase, RemovalVerdict, StackRemoval},
 };
+use skein_proto::v1::{self, volume_task::Task};
 use tokio::time::sleep;
 
 use super::{LeaderVolumes, VolumeError};
@@ -22,7 +29,61 @@ use super::{LeaderVolumes, VolumeError};
 const PAUSE: Duration = Duration::from_millis(100);
 const CONCURRENT_NODES: usize = 64;
 
+/// What the caller has agreed to lose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Copies {
+    OnNode,
+    /// Also those of a replicated volume whose primary is the node.
+    All,
+}
+
 impl LeaderVolumes {
+    /// Deletes a volume that no replica needs. Replicas may run on the node again once their stale copies there are
+    /// completely deleted.
+    pub async fn remove(
+        self: &Arc<Self>,
+        node: NodeId,
+        volume: String,
+        copies: Copies,
+    ) -> Result<(), VolumeError> {
+        // One state decides what the name refers to. After a failover, it would mean the live data instead of a stale copy.
+        let state = self.store.snapshot();
+        let on = state.node_name(node);
+        let mut served = state.volumes().mirrors().filter(|one| one.record.primary == node);
+        let mirror = served.find_map(|one| Some((one, one.definition.without_directory(&volume)?)));
+        if copies == Copies::OnNode
+            && mirror.as_ref().is_some_and(|(one, _)| one.definition.has_data(&volume))
+        {
+            return Err(VolumeError::Rejected(format!(
+                "{volume} is replicated: to delete all its copies, add --all-copies; to free {on}, run skein node drain \
+                 {on}; to delete the original of a conversion, run docker volume rm {volume} on {on}"
+            )));
+        }
+        if let Some(replica) = replica_needing(&state, node, &volume) {
+            return Err(VolumeError::InUse { volume, node: on, replica });
+        }
+        // A device that cannot be set up has nothing to delete, and its node could not confirm that.
+        if !mirror.as_ref().is_some_and(|(one, _)| one.is_blank()) {
+            let request =
+                v1::RemoveNodeVolume { adopted: self.adopted(node).contains(&volume), name: volume.clone() };
+            self.query_in(&state, node, Task::RemoveVolume(request)).await?;
+        }
+        if let Some((mirror, definition)) = mirror {
+            self.propose(mirrors::command(&mirror.name, MirrorCommand::Define { definition, nodes: None }))
+                .await?;
+        }
+        let mut former = state.volumes().former_copies_on(node);
+        former.retain(|(.., volumes)| volumes.contains(&volume));
+        if !former.is_empty() {
+            let left = self.of_node(node).await?;
+            former.retain(|(.., volumes)| !left.iter().any(|one| volumes.contains(&one.name)));
+        }
+        let forget = |(service, slot, _)| change((service, slot), VolumeChange::FormerCopyDeleted { node });
+        let effects =
+            former.into_iter().map(forget).chain([VolumeEffect::VolumeDeleted { node, volume }]).collect();
+        self.decide(|planner| Ok(Some(planner.record(effects)))).await.map(drop)
+    }
+
     /// Runs until the store closes.
     pub(super) async fn finish_removals(self: &Arc<Self>) {
         let mut changed = self.store.changed();
@@ -79,7 +140,7 @@ impl LeaderVolumes {
         let (mut results, node_name) = (Vec::new(), state.node_name(node));
         for volume in volumes.iter().filter(|one| !one.left_behind) {
             let line = format!("{} removed from {node_name}", volume.name);
-            results.push(self.remove(node, volume.name.clone()).await.map(|()| line));
+            results.push(self.remove(node, volume.name.clone(), Copies::All).await.map(|()| line));
         }
         // The records of a volume that was deleted in Docker would keep the next deployment from starting without it.
         let vanished = removal.volumes.iter().filter(|name| {

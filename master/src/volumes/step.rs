@@ -27,17 +27,18 @@ impl LeaderVolumes {
         task: Task,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
-        self.call_with_paths(node, task, Vec::new(), on_progress).await
+        self.call_with_paths(&self.store.snapshot(), node, task, Vec::new(), on_progress).await
     }
 
-    async fn call_with_paths(
+    /// `state` decides which directories the names in the task refer to.
+    pub(super) async fn call_with_paths(
         &self,
+        state: &ClusterState,
         node: NodeId,
         task: Task,
         host_paths: Vec<v1::HomeVolume>,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
-        let state = self.store.snapshot();
         let name = state.node_name(node);
         self.streams.check(node, &name)?;
         let is_new = match &task {
@@ -48,8 +49,8 @@ impl LeaderVolumes {
             return Err(VolumeError::OldAgent { node: name });
         }
         let is_local = matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_));
-        let repository = (!is_local).then(|| repository(&state, &self.security)).transpose()?;
-        let homes = [super::locations::home_volumes(&state, node), host_paths].concat();
+        let repository = (!is_local).then(|| repository(state, &self.security)).transpose()?;
+        let homes = [super::locations::home_volumes(state, node), host_paths].concat();
         let stages =
             matches!(&task, Task::BackUp(one) if matches!(one.consistency, Some(Consistency::Stage(_))));
         let lacks = |capability| state.node(node).is_some_and(|one| legacy::agent_lacks(one, capability));
@@ -69,7 +70,7 @@ impl LeaderVolumes {
                     repository,
                     task: Some(task),
                     homes,
-                    replicated_paths: super::mirrors::replicated_paths(&state, node),
+                    replicated_paths: super::mirrors::replicated_paths(state, node),
                 },
                 relay.as_ref(),
                 on_progress,
@@ -90,7 +91,8 @@ impl LeaderVolumes {
                 let planner = self.planner();
                 (request(&planner, task)?, super::locations::host_paths(&planner.state, &task.work))
             };
-            let done = self.call_with_paths(task.node, request, paths, on_progress).await?;
+            let done =
+                self.call_with_paths(&self.store.snapshot(), task.node, request, paths, on_progress).await?;
             if task.work == VolumeWork::Verify {
                 let sampled: Vec<_> = done.backups.iter().map(snapshot).collect();
                 self.planner().check_sampled(task, &sampled).map_err(VolumeError::Rejected)?;

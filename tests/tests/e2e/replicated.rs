@@ -191,7 +191,7 @@ pub async fn a_volume_is_converted_grown_restored_and_converted_back() -> Result
     cluster.ready("shop_db", 1, LIMIT).await?;
     ensure!(count().await? == orders, "the ordinary volume lacks some of {orders} orders");
     home.run(&format!("! {mounts} | grep /run/skein-storage/")).await?;
-    home.run("skein volume rm shop_data.replicated; skein volume rm shop_uploads.replicated").await?;
+    home.run("skein volume rm shop_data@replicated; skein volume rm shop_uploads@replicated").await?;
     try_join_all([primary, standby].map(|server| shows(server, COPIES, "0"))).await?;
     cluster.machines.passed();
     Ok(())

@@ -1,18 +1,26 @@
-//! Deployments that request, omit or change a replicated volume.
+//! Deployments that request, omit or change a replicated volume, and what follows for its copies.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     Revision,
-    service::{ServiceSpec, VolumeReplication},
+    node::Availability,
+    service::{ServiceSpec, VolumeReplication, is_volume_name},
 };
 use skein_master_state::{
     Command, CommandKind, FeatureLevel,
     command::Actor,
-    storage::mirrors::{MirrorDefinition, MirrorPhase, protocol::Support},
+    storage::{
+        mirrors::{
+            Mirror, MirrorCommand, MirrorDefinition, MirrorPhase,
+            protocol::{Attachment, CopyStatus, Support},
+        },
+        volume_tasks::{VolumeEffect, VolumeUpdate},
+    },
     workloads::deployments::DeployStack,
 };
 
+use super::{command, nodes::needs_new_standby};
 use crate::{
     data_placement::tests::project,
     storage_admission::{StorageAdmission, StorageIntent},
@@ -53,8 +61,12 @@ impl Site {
         Ok(warnings.into_iter().map(|(_, text)| text).collect())
     }
 
+    fn mirror(&self) -> Mirror {
+        self.cluster.state.volumes().mirrors().next().unwrap().clone()
+    }
+
     fn definition(&self) -> MirrorDefinition {
-        self.cluster.state.volumes().mirrors().next().unwrap().definition.clone()
+        self.mirror().definition
     }
 
     #[track_caller]
@@ -111,4 +123,45 @@ fn an_unmet_requirement_is_rejected_with_its_remedy() {
     with_space(1_535)
         .rejects(spec(), "n1 has 1535 MiB free below /var/lib/skein-storage, and needs 1536 MiB");
     with_space(1_536).deploy(spec()).unwrap();
+}
+
+/// The deletion of a stale original can be committed after its node has become the primary.
+#[test]
+fn forgetting_an_ordinary_volume_leaves_the_replicated_one() {
+    let mut site = Site::new();
+    site.deploy(database(&["data"], 1_024)).unwrap();
+    let effect =
+        VolumeEffect::VolumeDeleted { node: site.mirror().record.primary, volume: "data".to_owned() };
+    let update = VolumeUpdate { effects: vec![effect], ..VolumeUpdate::default() };
+    site.cluster.accept(CommandKind::VolumeTask(update));
+    assert_eq!(site.definition().phase("data"), Some(MirrorPhase::Current));
+}
+
+#[test]
+fn a_retired_copy_has_a_name_that_no_volume_can_have() {
+    let mut site = Site::new();
+    site.deploy(database(&["data"], 1_024)).unwrap();
+    let mut definition = site.definition();
+    definition.volumes.get_mut("data").unwrap().phase = MirrorPhase::Retired;
+    let (shown, volume) = definition.directories().next().unwrap();
+    assert!(is_volume_name(volume) && !is_volume_name(&shown), "{shown}");
+}
+
+#[test]
+fn a_standby_that_stays_drained_is_replaced() {
+    let mut site = Site::new();
+    site.deploy(database(&["data"], 1_024)).unwrap();
+    let Mirror { name, record, .. } = site.mirror();
+    for node in [record.primary, record.standby] {
+        let (attachment, is_serving) = (Some(Attachment(1)), node == record.primary);
+        let status = CopyStatus { exists: true, attachment, is_serving, ..CopyStatus::default() };
+        site.cluster.accept(command(&name, MirrorCommand::Report { node, status, stored: None }));
+    }
+    let is_replaced_after = |site: &Site, minutes| {
+        let state = &site.cluster.state;
+        needs_new_standby(state, &site.mirror(), state.time() + Duration::from_mins(minutes))
+    };
+    assert!(!is_replaced_after(&site, 60));
+    site.cluster.set_availability(record.standby, Availability::Drained);
+    assert!(!is_replaced_after(&site, 9) && is_replaced_after(&site, 10));
 }

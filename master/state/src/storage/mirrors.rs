@@ -14,8 +14,6 @@ use skein_storage_protocol::{Attachment, Command, CopyStatus, Record};
 
 /// The TCP ports and DRBD minors. They are above the ports that Linux and the scheduler assign.
 pub const NUMBERS: Range<u16> = 61_000..62_000;
-/// Follows the name of a volume in that of its [`MirrorPhase::Retired`] copy.
-const RETIRED_SUFFIX: &str = ".replicated";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mirror {
@@ -27,7 +25,7 @@ pub struct Mirror {
     pub successor: Option<NodeId>,
     /// Every node that may have a copy, including former standbys, with its last report.
     pub copies: BTreeMap<NodeId, CopyStatus>,
-    /// Since when the standby has been down, or has lacked an attached copy.
+    /// Since when the standby has been down or drained, or has lacked an attached copy.
     pub absent_since: Option<Timestamp>,
     /// After a restore of the cluster's state, the nodes that have sent their stored record. The mirror gives no orders
     /// until both of its nodes have.
@@ -137,8 +135,18 @@ impl MirrorDefinition {
         self.volumes.iter().filter_map(|(name, volume)| match volume.phase {
             MirrorPhase::Joining => None,
             MirrorPhase::Current | MirrorPhase::Leaving => Some((name.clone(), name)),
-            MirrorPhase::Retired => Some((format!("{name}{RETIRED_SUFFIX}"), name)),
+            // Docker rejects `@`, so this is never the name of a user's volume.
+            MirrorPhase::Retired => Some((format!("{name}@replicated"), name)),
         })
+    }
+
+    /// The next version, without the directory that users see under this name; `None` = there is no such directory.
+    #[must_use]
+    pub fn without_directory(&self, shown: &str) -> Option<Self> {
+        let (_, volume) = self.directories().find(|(name, _)| name == shown)?;
+        let mut next = Self { version: self.version + 1, ..self.clone() };
+        next.volumes.remove(volume);
+        Some(next)
     }
 }
 

@@ -6,7 +6,7 @@
 use skein_common::{
     NodeId,
     event::{EventReason, EventSeverity, EventSubject},
-    node::Node,
+    node::{Availability, Node},
 };
 use skein_storage_protocol::{Command, CopyStatus, Record};
 
@@ -255,7 +255,10 @@ pub(in crate::apply) fn settle(step: &mut ApplyContext<'_>) {
             mirror.copies.retain(|node, _| state.node(*node).is_some());
             mirror.successor = mirror.successor.filter(|node| state.node(*node).is_some());
         }
-        let is_absent = !state.volumes().is_attached(&mirror, mirror.record.standby);
+        let is_absent = !state.volumes().is_attached(&mirror, mirror.record.standby)
+            || state
+                .node(mirror.record.standby)
+                .is_some_and(|node| node.availability == Availability::Drained);
         mirror.absent_since = is_absent.then(|| mirror.absent_since.unwrap_or(state.time).min(state.time));
         if let Some(record) = mirror.successor.and_then(|node| mirror.record.with_standby(node)) {
             let [new, old] = [record.standby, mirror.record.standby].map(|node| state.node_name(node));

@@ -290,7 +290,6 @@ impl ClusterState {
     }
 
     pub(crate) fn forget_volume(&mut self, node: NodeId, volume: &str) {
-        self.forget_mirrored(node, volume);
         self.volumes.released_volumes.remove(&(node, volume.to_owned()));
         self.change_data(|_, record| record.node == node && record.source == volume, |_| None);
         self.change_retained(

@@ -159,16 +159,4 @@ impl ClusterState {
     pub(crate) fn leave_originals(&mut self, node: NodeId, volumes: &[String]) {
         self.change_retained(|one| volumes.contains(&one.volume), |one| _ = one.former_copies.insert(node));
     }
-
-    /// Deletes the directory with this name from a mirror whose primary is the node.
-    pub(super) fn forget_mirrored(&mut self, node: NodeId, name: &str) {
-        for mirror in self.clone().volumes().mirrors().filter(|mirror| mirror.record.primary == node) {
-            if let Some((_, volume)) = mirror.definition.directories().find(|(shown, _)| shown == name) {
-                let mut next = mirror.clone();
-                next.definition.volumes.remove(volume);
-                next.definition.version += 1;
-                self.volumes.put_mirror(next);
-            }
-        }
-    }
 }

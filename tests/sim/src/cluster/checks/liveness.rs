@@ -180,12 +180,9 @@ impl SimCluster {
             self.is_mass_outage().then_some(Excuse::MassOutage)
         } else if self.has_container(instance) {
             // A rollout cannot proceed while one of the service's own instances fits nowhere, or its successor would not.
-            // The user of a mirror stays on a drained primary until the standby can take it.
-            let awaits_handover =
-                state.spec_of(instance).is_some_and(|one| state.volumes().mirror_of(one).is_some())
-                    && instance.node.is_some_and(|node| self.user.has_drained(node));
-            let is_bound = (awaits_handover || host.is_some_and(|node| self.is_abandoned(node)))
-                && self.lacks_room(&Instance { node: None, ..instance.clone() });
+            let is_bound = self.cannot_hand_over(instance)
+                || host.is_some_and(|node| self.is_abandoned(node))
+                    && self.lacks_room(&Instance { node: None, ..instance.clone() });
             (is_bound || state.instances_of(instance.service).any(|one| lacks_room(one)))
                 .then_some(Excuse::NoRoom)
         } else {

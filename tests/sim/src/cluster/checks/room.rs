@@ -161,6 +161,19 @@ impl SimCluster {
         awaits_home || self.machines().all(is_full) || members.any(|node| has_data(node) && is_full(node))
     }
 
+    /// Whether the user of a mirror is on a drained primary, and no standby can take it. Any machine can replace a
+    /// drained standby.
+    pub(in crate::cluster) fn cannot_hand_over(&self, instance: &Instance) -> bool {
+        let state = &self.raft.state;
+        let Some(spec) = state.spec_of(instance) else { return false };
+        let Some(mirror) = state.volumes().mirror_of(spec) else { return false };
+        let is_replaceable = self.user.has_drained(mirror.record.standby)
+            && self.machines().any(|node| self.takes(node, instance, spec, 1));
+        instance.node.is_some_and(|node| self.user.has_drained(node))
+            && !is_replaceable
+            && self.lacks_room(&Instance { node: None, ..instance.clone() })
+    }
+
     /// Whether the machine has been out for so long that replicas no longer wait for their unnamed storage on it.
     fn may_leave_data(&self, node: usize, spec: &ServiceSpec) -> bool {
         let machine = &self.nodes[node];
