@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{api, connection::ClientCredentials, failure::Failure, masters::FailoverClient};
 
-/// The masters are queried only if the command takes longer than this.
+/// The masters are queried only if the command still runs this long after its first request.
 const ASK_AFTER: Duration = Duration::from_millis(300);
 /// Shorter than the connect timeout, so that a master that does not respond at all counts as slow, not as unreachable.
 const ANSWER_WITHIN: Duration = Duration::from_millis(900);
@@ -29,6 +29,7 @@ pub async fn detect_unformed_cluster(masters: &FailoverClient) -> Failure {
     if masters.is_tunneled() {
         return std::future::pending().await;
     }
+    masters.until_needed().await;
     sleep(ASK_AFTER).await;
     let answers =
         join_all(masters.addresses().iter().map(|address| probe_membership(masters.access(), address))).await;

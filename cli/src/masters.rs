@@ -14,7 +14,10 @@ use std::{
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use skein_common::time::backoff::Backoff;
 use skein_output::text::exact_duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
 use tonic::{Code, Response, Status, transport::Endpoint};
 use tonic_types::StatusExt as _;
 
@@ -61,6 +64,7 @@ pub struct FailoverClient {
     plain: RefCell<BTreeMap<String, bool>>,
     /// Whether any master has responded since the command started.
     reached: Cell<bool>,
+    needed: Notify,
     retry_timeout: Duration,
     notice: NoticeCallback,
 }
@@ -153,6 +157,7 @@ impl FailoverClient {
             channels: RefCell::default(),
             plain: RefCell::default(),
             reached: Cell::new(false),
+            needed: Notify::new(),
             retry_timeout,
             notice,
         }
@@ -176,6 +181,11 @@ impl FailoverClient {
         self.reached.get()
     }
 
+    /// Completes once the command has asked for a connection. Only one caller may wait.
+    pub async fn until_needed(&self) {
+        self.needed.notified().await;
+    }
+
     pub fn retry_timeout(&self) -> Duration {
         self.retry_timeout
     }
@@ -185,6 +195,7 @@ impl FailoverClient {
     /// # Errors
     /// When this master is not reachable. The next call tries the next master.
     pub async fn connect(&self) -> Result<(String, Connection), FailedMasterAttempt> {
+        self.needed.notify_one();
         let index = self.current.get();
         let Some(address) = self.addresses.get(index) else {
             return Err(FailedMasterAttempt {

@@ -155,6 +155,26 @@ async fn unwritable_target_fails_before_any_request() {
     assert_eq!(world.lock().unwrap().calls, []);
 }
 
+/// A new master waits to be added while its operator checks the backup that it is to be restored from.
+#[tokio::test]
+async fn a_slow_file_is_not_blamed_on_a_master() {
+    let world = world();
+    world.lock().unwrap().status.waits_to_be_added = true;
+    let a = serve("a", &world).await;
+    let folder = tempfile::tempdir().expect("a folder");
+    let script = "mkfifo b && { (exec 3>b; sleep 1) >/dev/null 2>&1 & }";
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-c", script])
+            .current_dir(&folder)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let ended = run(folder.path(), &a, "backup verify b").await;
+    assert!(ended.code == 1 && ended.err.starts_with("skein: b"), "{ended:?}");
+}
+
 #[tokio::test]
 async fn verify_uses_a_key_from_a_file_or_a_master() {
     let world = world();

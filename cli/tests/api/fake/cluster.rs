@@ -114,7 +114,8 @@ impl ClusterService for FakeMasterServer {
     }
 
     async fn get_status(&self, _: Request<v1::GetStatusRequest>) -> FakeResult<v1::GetStatusResponse> {
-        let world = self.call("get_status", "")?;
+        // Not recorded, because every command asks for the status while the host is slow.
+        let world = self.world.lock().expect("no test panicked with the lock");
         Ok(Response::new(v1::GetStatusResponse { name: self.name.clone(), ..world.status.clone() }))
     }
 
