@@ -906,5 +906,6 @@ case "${1:-all}" in
     schema) ensure_schema_validator ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|traefik|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|bind|docker-package|guest|replication|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
+    xfs) ensure_command mkfs.xfs xfsprogs ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|traefik|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|bind|docker-package|guest|replication|clouds|packaging|macos|actionlint|schema|fuzz|rivals|xfs]" >&2; exit 64 ;;
 esac

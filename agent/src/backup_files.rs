@@ -19,6 +19,8 @@ use skein_proto::v1::{
 use skein_volumes_protocol::relay::CHUNK_BYTES;
 
 const DIRECTORY: &str = "backups";
+/// In the agent's data directory: a link to the shared directory that the latest backup has used, if any.
+const SHARED_LOCATION: &str = "backup-location";
 /// The directory of incomplete files, which restic ignores.
 const PARTIAL: &str = "partial";
 /// Backups leave a tenth of the file system free, or this much on a large one.
@@ -28,6 +30,21 @@ const MAX_RESERVE_BYTES: u64 = 5 << 30;
 pub(crate) struct BackupFiles {
     /// The latest term and turn. It is locked during each request of a task that writes.
     turn: Mutex<(u64, u64)>,
+}
+
+/// The directories in which this node may store backups.
+pub(crate) fn directories(data_dir: &Path) -> [PathBuf; 2] {
+    [DIRECTORY, SHARED_LOCATION].map(|name| data_dir.join(name))
+}
+
+/// Has the disk of a shared directory monitored. Blocks.
+pub(crate) fn record_location(data_dir: &Path, location: &Path) -> io::Result<()> {
+    let link = data_dir.join(SHARED_LOCATION);
+    if link.read_link().is_ok_and(|known| known == location) {
+        return Ok(());
+    }
+    let _missing = std::fs::remove_file(&link);
+    if location.is_absolute() { std::os::unix::fs::symlink(location, link) } else { Ok(()) }
 }
 
 impl BackupFiles {

@@ -21,12 +21,15 @@ use tokio::{
     net::{UnixListener, UnixStream},
     sync::{Mutex, watch},
     task::spawn_blocking,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tonic::transport::Channel;
 
 use crate::connection::{LeaderSessionStatus, MasterTarget, connect};
 
+/// After this time, the result of an earlier check of the requirements is used, if it is recent.
+const CHECKED_WITHIN: Duration = Duration::from_secs(1);
+const CHECK_VALID_FOR: Duration = Duration::from_mins(5);
 /// Shorter than the helper's own timeout.
 const CALL_LIMIT: Duration = Duration::from_millis(2500);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -137,17 +140,36 @@ fn write_specs(node: NodeId, assigned: &AssignedMirrors) -> io::Result<()> {
     Ok(())
 }
 
-/// Has systemd run the helper's check, because the agent's sandbox hides the kernel's modules.
+/// The masters wait only briefly. On a slow node, the check therefore outlives its request, and serves the next one.
 pub(crate) async fn support() -> Support {
+    static LAST: Mutex<Option<(Instant, Support)>> = Mutex::const_new(None);
+    let mut check = tokio::spawn(async {
+        let support = check_support().await;
+        *LAST.lock().await = Some((Instant::now(), support.clone()));
+        support
+    });
+    if let Ok(checked) = timeout(CHECKED_WITHIN, &mut check).await {
+        return checked.unwrap_or_else(failed);
+    }
+    let last = LAST.lock().await.clone().filter(|(at, _)| at.elapsed() < CHECK_VALID_FOR);
+    match last {
+        Some((_, support)) => support,
+        None => check.await.unwrap_or_else(failed),
+    }
+}
+
+fn failed(error: impl Error) -> Support {
+    let problem =
+        format!("skein-storage-check.socket does not respond: {error} (install Skein from its package)");
+    Support { problem, free_mib: 0 }
+}
+
+/// Has systemd run the helper's check, because the agent's sandbox hides the kernel's modules.
+async fn check_support() -> Support {
     let check = async {
         let mut output = Vec::new();
         UnixStream::connect(paths::CHECK).await?.read_to_end(&mut output).await?;
         io::Result::Ok(serde_json::from_slice(&output)?)
     };
-    check.await.unwrap_or_else(|error| Support {
-        problem: format!(
-            "skein-storage-check.socket does not respond: {error} (install Skein from its package)"
-        ),
-        free_mib: 0,
-    })
+    check.await.unwrap_or_else(failed)
 }

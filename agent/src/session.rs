@@ -242,6 +242,7 @@ impl Session {
             extended_volume_tasks: true,
             moves_volumes: true,
             replicates_volumes: true,
+            restores_missing_paths: true,
             surveys_storage: true,
             serves_logs: true,
         }

@@ -228,11 +228,14 @@ impl UsageSampler {
     /// Samples the host. While a file system hangs, returns the previous reading with its original timestamp.
     async fn host(&mut self) -> HostReading {
         let engine = time::timeout(PROFILE_LIMIT, self.runtime.profile()).await;
+        let running = self.running.borrow().clone();
         let mut sampling = match std::mem::replace(&mut self.host, HostSamplerState::Lost) {
             HostSamplerState::Idle(mut sampler) => task::spawn_blocking(move || {
                 if let Ok(Ok(engine)) = engine {
                     sampler.watch_engine(&[engine.data_directory, engine.image_directory]);
                 }
+                let assignments = running.iter().filter_map(|one| one.assignment.as_ref());
+                sampler.watch_data(assignments.flat_map(|one| &one.container.mounts));
                 let reading = sampler.sample(now());
                 (sampler, reading)
             }),

@@ -12,6 +12,7 @@ mod directories;
 mod home_volumes;
 mod journal;
 mod load;
+mod missing_path;
 mod moves;
 mod on_drop;
 mod open;
@@ -25,9 +26,15 @@ mod staging;
 mod survey;
 mod volumes;
 
-use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use skein_common::{NodeId, Timestamp, cluster::VolumeBackupConfig};
 use skein_proto::{
     convert::{duration_to_wire, timestamp_from_wire, timestamp_to_wire},
@@ -124,6 +131,8 @@ struct VolumeTaskContext {
     data_dir: Option<PathBuf>,
     queues: Arc<TaskQueues>,
     paused: Arc<PausedContainers>,
+    /// The volumes of each backup whose last pause has ended at its limit.
+    overruns: Arc<Mutex<BTreeSet<Vec<String>>>>,
     /// Set once the incomplete copies and restores of a previous agent run have been removed.
     has_recovered_copies: Arc<OnceCell<()>>,
     tracker: TaskTracker,
@@ -153,6 +162,7 @@ impl VolumeTaskServer {
             replicated_paths: HashMap::new(),
             queues: Arc::new(TaskQueues::new()),
             paused: Arc::new(paused),
+            overruns: Arc::default(),
             has_recovered_copies,
             tracker: tasks,
         };
@@ -285,12 +295,15 @@ async fn perform(
         Task::Verify(v1::VerifyVolumeBackups { scope, sample_bytes }) => {
             RepositoryOperation::Verify { scope: node.scope(scope)?, sample_bytes }
         }
-        Task::BackUp(task) => {
-            return Ok(result_with_backups(backup::back_up(node, repository, task, progress).await?));
-        }
+        Task::BackUp(task) => return Ok(backup::back_up(node, repository, task, progress).await?),
         Task::Restore(task) if task.load.is_some() => {
             return Ok(result_with_backups(
                 load::load(node, repository, task, permit.clone(), progress).await?,
+            ));
+        }
+        Task::Restore(task) if task.only_missing => {
+            return Ok(result_with_backups(
+                missing_path::restore(node, repository, task, permit, progress).await?,
             ));
         }
         Task::Restore(task) => {
@@ -373,6 +386,7 @@ fn result_with_backups(backups: Vec<Backup>) -> v1::VolumeTaskResult {
         cluster_id: backup.replica.cluster,
         stack: backup.replica.stack,
         warnings: backup.warnings,
+        pause: None,
     });
     v1::VolumeTaskResult { backups: backups.collect(), ..Default::default() }
 }

@@ -25,6 +25,8 @@ use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, ServerName, pem::PemObject as _},
 };
+use skein_master_acme::parse_retry_after;
+use skein_os::clock::now;
 use tokio::{
     io::{AsyncRead, AsyncWrite, DuplexStream},
     net::TcpStream,
@@ -165,6 +167,7 @@ pub enum HttpError {
         status: u16,
         /// The first line of the body, shortened.
         said: String,
+        retry_after: Option<Duration>,
     },
 }
 
@@ -254,7 +257,11 @@ pub async fn send_over(tunnel: Option<DuplexStream>, call: HttpCall) -> Result<H
     if answer.is_success() {
         return Ok(answer);
     }
-    Err(HttpError::Status { status: answer.status, said: first_line(&answer.body) })
+    let retry_after = head
+        .headers
+        .get(header::RETRY_AFTER)
+        .and_then(|value| parse_retry_after(value.to_str().ok()?, now()));
+    Err(HttpError::Status { status: answer.status, said: first_line(&answer.body), retry_after })
 }
 
 /// Like [`send`], but returns all headers, and also 4xx and 5xx responses.

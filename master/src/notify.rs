@@ -10,7 +10,7 @@ pub mod leaderless;
 mod payload;
 mod program;
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use futures_util::future::BoxFuture;
 use skein_common::{
@@ -39,7 +39,7 @@ pub enum NotifyError {
     #[error("failed to build the message")]
     Encode(#[from] serde_json::Error),
     #[error("timed out after {within:?}")]
-    Late { within: std::time::Duration },
+    Late { within: Duration },
     #[error(transparent)]
     Program(#[from] program::ProgramError),
     #[error(transparent)]
@@ -48,7 +48,21 @@ pub enum NotifyError {
     Credential(#[from] CredentialError),
     /// Another error, whose message contained a secret.
     #[error("{message}")]
-    Scrubbed { message: String },
+    Scrubbed { message: String, retry_after: Option<Duration> },
+}
+
+impl NotifyError {
+    /// How long the receiver has asked for no further request. A wrong value must not silence it for days.
+    #[must_use]
+    pub fn retry_after(&self) -> Duration {
+        match self {
+            Self::Http { source: HttpError::Status { retry_after, .. }, .. }
+            | Self::Scrubbed { retry_after, .. } => {
+                retry_after.unwrap_or_default().min(Duration::from_hours(1))
+            }
+            _ => Duration::ZERO,
+        }
+    }
 }
 
 /// Sends notifications, subject to this master's restrictions.
@@ -81,7 +95,7 @@ impl Notifier {
                 if message == with_causes(&error) {
                     return error;
                 }
-                NotifyError::Scrubbed { message }
+                NotifyError::Scrubbed { message, retry_after: Some(error.retry_after()) }
             })
         })
     }

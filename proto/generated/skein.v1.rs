@@ -2511,6 +2511,10 @@ pub struct VolumeBackupConfig {
     /// leaves it empty keeps the current value. Default: off.
     #[prost(string, tag = "10")]
     pub schedule: ::prost::alloc::string::String,
+    /// The longest time for which such a backup freezes the writers, 1 to 300. An update that leaves it unset keeps the
+    /// current value. Default: 5.
+    #[prost(uint32, optional, tag = "12")]
+    pub max_pause_seconds: ::core::option::Option<u32>,
 }
 /// How automatic certificates are obtained.
 #[derive(Debug)]
@@ -5477,7 +5481,8 @@ pub struct AutoscalePolicy {
     pub activation: ::core::option::Option<u32>,
     /// For this long after an instance starts, its CPU usage counts only if it is Ready and has been sampled since
     /// becoming Ready. It must also have been idle once; with a check or a TCP port, it is enough to be Ready for 90 s, or
-    /// about as busy as an older replica. Default: 300 s.
+    /// about as busy as an older replica. Until then, usage counts only while the requests in progress explain it. Default:
+    /// 300 s.
     #[prost(message, optional, tag = "18")]
     pub warm_up: ::core::option::Option<::prost_types::Duration>,
     /// Higher minimums that apply on a schedule.
@@ -6806,7 +6811,7 @@ pub mod back_up_volumes {
         /// Freezes the container's processes during the copy.
         #[prost(message, tag = "7")]
         Pause(super::PauseContainer),
-        /// Freezes all writers of the volumes for at most 5 seconds to refresh a local copy, and then saves that copy.
+        /// Freezes all writers of the volumes briefly to refresh a local copy, and then saves that copy.
         /// `instance_id` may be empty. Agents before version 0.6 would copy the volumes while in use.
         #[prost(message, tag = "11")]
         Stage(super::StageVolumes),
@@ -6828,7 +6833,11 @@ pub struct PauseContainer {}
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct StageVolumes {}
+pub struct StageVolumes {
+    /// The longest freeze. Default, and always before version 0.7: 5.
+    #[prost(uint32, optional, tag = "1")]
+    pub max_pause_seconds: ::core::option::Option<u32>,
+}
 /// Restores a backup into volumes on the node. Existing volumes with the same names are moved aside first.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6858,6 +6867,9 @@ pub struct RestoreVolumes {
     /// Makes retries idempotent: if this ID has already restored the volumes, the task succeeds without changing them.
     #[prost(string, tag = "8")]
     pub restore_id: ::prost::alloc::string::String,
+    /// Restore `path` while containers use the volume, if it is missing. Otherwise, the result has no backup.
+    #[prost(bool, tag = "9")]
+    pub only_missing: bool,
 }
 /// Lists the backups of one replica, or all backups.
 #[derive(Debug)]
@@ -7117,6 +7129,9 @@ pub struct VolumeBackup {
     /// Files and attributes that could not be saved or, in the result of a restore, restored.
     #[prost(string, repeated, tag = "12")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How long the writers were frozen. Set only in the result of a backup with the cluster's policy.
+    #[prost(message, optional, tag = "13")]
+    pub pause: ::core::option::Option<::prost_types::Duration>,
 }
 /// A volume in a node's container engine.
 #[derive(Debug)]
@@ -14261,6 +14276,9 @@ pub struct Hello {
     /// Whether the agent supports HeartbeatAnswer.mirrors and VolumeTask.replicated_paths.
     #[prost(bool, tag = "17")]
     pub replicates_volumes: bool,
+    /// Whether the agent supports RestoreVolumes.only_missing.
+    #[prost(bool, tag = "18")]
+    pub restores_missing_paths: bool,
     /// The oldest protocol version that the agent supports.
     #[prost(uint32, tag = "12")]
     pub oldest_protocol: u32,

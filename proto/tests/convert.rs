@@ -724,6 +724,7 @@ fn hello_is_compatible_with_the_first_release() {
         surveys_storage: true,
         moves_volumes: true,
         replicates_volumes: true,
+        restores_missing_paths: true,
         serves_logs: true,
     };
     let wire = v1::Hello::from(&hello);

@@ -141,7 +141,12 @@ impl BenchmarkKind {
             Self::Deploy => return Box::pin(deploy::measure(plan)).await,
             Self::Rollout => Box::pin(deploy::rollouts(plan)).await,
             Self::Autoscale => return Box::pin(autoscale::measure(plan)).await,
-            Self::Backups => Box::pin(backups::measure(plan)).await,
+            Self::Backups => {
+                return Ok(vec![
+                    Box::pin(backups::measure(plan)).await?,
+                    Box::pin(backups::measure_cold(plan)).await?,
+                ]);
+            }
             Self::Moves => Box::pin(moves::measure(plan)).await,
             Self::Scale => Box::pin(scale::measure(plan)).await,
             Self::LargeScale => {

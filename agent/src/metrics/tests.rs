@@ -45,6 +45,7 @@ fn machine() -> HostCounters {
     let interface = |name: &str| Interface { name: name.to_owned(), is_physical: true, traffic: traffic() };
     let mount = FileSystemMount {
         folder: PathBuf::from("/var/lib/skein"),
+        number: 1,
         device: "/dev/vda".to_owned(),
         kind: "ext4".to_owned(),
         point: "/".to_owned(),

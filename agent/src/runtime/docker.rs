@@ -54,7 +54,7 @@ use tokio::{
 
 pub use self::body::devices::DevicePaths;
 pub use self::connection::{EngineTimeouts, InvalidHost};
-pub(crate) use self::freezer::thaw;
+pub(crate) use self::freezer::{thaw, thaw_request};
 pub use self::image::login::DockerCredentialStore;
 use self::{
     connection::EngineConnection,

@@ -5,28 +5,34 @@
 //! Invariant: a single reading provides both the rates sent to the masters and the counters in `/metrics`. A value that
 //! the kernel does not report is `None`.
 
+mod data_disks;
 mod disks;
 mod filesystem;
 mod stat;
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use skein_common::{Timestamp, metric::usage::HostUsage};
+use skein_common::{Timestamp, metric::usage::HostUsage, service::Mount};
 use sysinfo::System;
 
+use self::data_disks::{DataDisks, written_path};
 pub use self::{
     disks::{Disk, DiskCounters},
     filesystem::{FileSystem, FileSystemMount},
     stat::{CpuTime, ProcStatCounters},
 };
 use super::per_second;
-use crate::host::kernel_stats::{
-    Stalls, fields,
-    network::{self, Interface, Traffic},
+use crate::{
+    backup_files,
+    host::kernel_stats::{
+        Stalls, fields,
+        network::{self, Interface, Traffic},
+    },
 };
 
 const CPU_MILLIS_PER_CORE: u64 = 1000;
@@ -73,6 +79,9 @@ pub struct HostSampler {
     /// The agent's data directory, then the engine's directories.
     directories: Vec<PathBuf>,
     mounts: Vec<FileSystemMount>,
+    /// Where containers and backups write.
+    data_paths: BTreeSet<PathBuf>,
+    data_disks: DataDisks,
     before: (Instant, HostCounters),
 }
 
@@ -90,6 +99,8 @@ impl HostSampler {
             kernel,
             directories: vec![data_dir],
             mounts,
+            data_paths: BTreeSet::new(),
+            data_disks: DataDisks::default(),
             before: (Instant::now(), HostCounters::default()),
         };
         sampler.before.1 = sampler.read(Timestamp::default());
@@ -106,12 +117,27 @@ impl HostSampler {
         }
     }
 
+    /// Also reports the file systems behind these mounts, and those of the backups.
+    pub fn watch_data<'a>(&mut self, mounts: impl Iterator<Item = &'a Mount>) {
+        let engine = self.directories.get(1).cloned().unwrap_or_default();
+        let paths = mounts.filter_map(|mount| written_path(mount, &engine));
+        self.data_paths = paths.chain(backup_files::directories(&self.directories[0])).collect();
+    }
+
     /// Returns averages since the previous sample, and the counters they were computed from. Blocks for about 0.3 ms.
     pub fn sample(&mut self, at: Timestamp) -> (HostUsage, HostCounters) {
-        let (now, counters) = (Instant::now(), self.read(at));
+        let (now, mut counters) = (Instant::now(), self.read(at));
+        let data_disks = self.data_disks.sample(&self.data_paths);
+        // As in df's percentage, the blocks that are reserved for root are neither used nor available.
+        let space = |data: &FileSystem| (data.bytes.saturating_sub(data.free_bytes), data.available_bytes);
+        let (disk_bytes, available) =
+            fullest(self.own(&counters.file_systems).chain(&data_disks)).map(space).unwrap_or_default();
+        for disk in data_disks {
+            if counters.file_systems.iter().all(|known| known.mount.number != disk.mount.number) {
+                counters.file_systems.push(disk);
+            }
+        }
         let (before_at, before) = std::mem::replace(&mut self.before, (now, counters.clone()));
-        let data = fullest(&counters.file_systems, &self.directories);
-        let disk_bytes = data.map_or(0, |data| data.bytes.saturating_sub(data.free_bytes));
         let usage = usage(&before, &counters, now.duration_since(before_at));
         let zfs = fs::read_to_string(self.kernel.join("spl/kstat/zfs/arcstats")).unwrap_or_default();
         let usage = HostUsage {
@@ -120,12 +146,16 @@ impl HostSampler {
                 .memory_bytes
                 .checked_sub(reclaimable_zfs_cache(&zfs))
                 .unwrap_or(usage.memory_bytes),
-            // As in df's percentage, the blocks that are reserved for root are neither used nor available.
             disk_bytes,
-            disk_total_bytes: data.map_or(0, |data| disk_bytes.saturating_add(data.available_bytes)),
+            disk_total_bytes: disk_bytes.saturating_add(available),
             ..usage
         };
         (usage, counters)
+    }
+
+    /// The root file system counts only if it has data.
+    fn own<'a>(&self, all: &'a [FileSystem]) -> impl Iterator<Item = &'a FileSystem> {
+        all.iter().filter(|one| self.directories.contains(&one.mount.folder))
     }
 
     fn read(&mut self, at: Timestamp) -> HostCounters {
@@ -165,11 +195,10 @@ fn reclaimable_zfs_cache(statistics: &str) -> u64 {
     bytes("size").zip(bytes("c_min")).map_or(0, |(size, least)| size.saturating_sub(least))
 }
 
-/// Returns the fullest file system that holds one of `directories`. Comparing whole percents keeps the choice stable
-/// between similarly full disks.
-fn fullest<'a>(all: &'a [FileSystem], directories: &[PathBuf]) -> Option<&'a FileSystem> {
-    let used = all.iter().filter(|one| one.bytes > 0 && directories.contains(&one.mount.folder));
-    used.min_by_key(|one| u128::from(one.available_bytes) * 100 / u128::from(one.bytes))
+/// Comparing whole percents keeps the choice stable between similarly full disks.
+fn fullest<'a>(all: impl Iterator<Item = &'a FileSystem>) -> Option<&'a FileSystem> {
+    all.filter(|one| one.bytes > 0)
+        .min_by_key(|one| u128::from(one.available_bytes) * 100 / u128::from(one.bytes))
 }
 
 /// Computes everything except disk space usage.
@@ -289,7 +318,7 @@ mod tests {
             for (disk, available) in disks.iter_mut().zip(available) {
                 (disk.bytes, disk.available_bytes) = (100, available);
             }
-            assert_eq!(fullest(&disks, &sampler.directories).unwrap().mount.folder, Path::new(expected));
+            assert_eq!(fullest(sampler.own(&disks)).unwrap().mount.folder, Path::new(expected));
         }
     }
 

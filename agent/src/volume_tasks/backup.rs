@@ -9,9 +9,14 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use skein_proto::v1::{self, back_up_volumes::Consistency};
+use skein_common::cluster::VolumeBackupConfig;
+use skein_proto::{
+    convert::duration_to_wire,
+    v1::{self, back_up_volumes::Consistency},
+};
 use skein_volumes_protocol::{
     Backup, BackupOptions, Replica, RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory,
 };
@@ -20,19 +25,20 @@ use tokio::sync::watch;
 use super::{
     VolumeTaskContext,
     container_command::ConsistencyCommand,
+    directories::blocking,
     home_volumes, pause,
     process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
-    replicated_volumes, staging, survey,
+    replicated_volumes, result_with_backups, staging, survey,
     volumes::list_all,
 };
-use crate::{runtime::VolumeView, worker::disk_guard};
+use crate::{backup_files, runtime::VolumeView, worker::disk_guard};
 
 pub(super) async fn back_up(
     node: &VolumeTaskContext,
     repository: RepositoryConfig,
     task: v1::BackUpVolumes,
     progress: &watch::Sender<TransferProgress>,
-) -> Result<Vec<Backup>, String> {
+) -> Result<v1::VolumeTaskResult, String> {
     let v1::BackUpVolumes { instance_id, service, slot, volumes, consistency, stack, excludes, origins } =
         task;
     let name = if slot == 0 { format!("{service}.{}", node.name) } else { format!("{service}.{slot}") };
@@ -44,9 +50,24 @@ pub(super) async fn back_up(
     };
     check_origins(node, &name, &origins).await?;
     let saved: Vec<_> = volumes.iter().map(|volume| volume.name.clone()).collect();
-    let is_staged = matches!(consistency, Some(Consistency::Stage(_)));
-    let staging = if is_staged { staging::directories(node, &volumes) } else { Vec::new() };
-    let options = BackupOptions { excludes, waits_for_start: true, staging };
+    let mut options = BackupOptions {
+        excludes,
+        waits_for_start: true,
+        source_records: home_volumes::source_records(node, &saved).await?,
+        ..BackupOptions::default()
+    };
+    if let Some(Consistency::Stage(stage)) = &consistency {
+        options.staging = staging::directories(node, &volumes);
+        options.pause_limit = Duration::from_secs(
+            stage.max_pause_seconds.unwrap_or(VolumeBackupConfig::DEFAULT_PAUSE_SECONDS).into(),
+        );
+        options.has_overrun = node.overruns.lock().contains(&saved);
+    }
+    let (limit, mut pause) = (options.pause_limit, None);
+    if let Some((data_dir, location)) = node.data_dir.clone().zip(Some(repository.location.clone())) {
+        // The backup does not depend on it.
+        let _ = blocking(move || backup_files::record_location(&data_dir, location.as_ref())).await;
+    }
     let work = RepositoryOperation::BackUp { replica, volumes, options };
     let (mut input, mut output) = process::open(&node.program, repository, work, progress).await?;
     let container = node.container(&instance_id).await;
@@ -56,24 +77,16 @@ pub(super) async fn back_up(
         Some(Consistency::Dump(program)) => {
             let program = ConsistencyCommand::start(node, container, program, false).await?;
             input.start().await;
-            return save_output(program, input, output, progress).await;
+            return save_output(program, input, output, progress).await.map(result_with_backups);
         }
         Some(Consistency::Pause(v1::PauseContainer {})) => {
             let container = container.ok_or("the instance has no container to pause")?;
             while_paused(node, container, &saved, copy(&mut input, &mut output, progress)).await?;
         }
-        Some(Consistency::Stage(v1::StageVolumes {})) => {
-            let writers = without_paused(node, writers(node, &saved).await?).await?;
-            let refresh = copy(&mut input, &mut output, progress);
-            let paused =
-                staging::while_frozen(&*node.runtime, node.data_dir.as_deref(), &writers, refresh).await?;
-            tracing::info!(
-                replica = name,
-                ?writers,
-                paused_ms = paused.as_millis(),
-                "staged volumes for a backup"
-            );
-            check_writers(node, &saved, &writers).await?;
+        Some(Consistency::Stage(_)) => {
+            let paused = while_staged(node, &saved, limit, copy(&mut input, &mut output, progress)).await?;
+            tracing::info!(replica = name, paused_ms = paused.as_millis(), "staged volumes for a backup");
+            pause = Some(duration_to_wire(paused));
         }
         Some(Consistency::Hold(program)) => {
             let mut program = ConsistencyCommand::start(node, container, program, true).await?;
@@ -94,7 +107,26 @@ pub(super) async fn back_up(
     check_origins(node, &name, &origins).await?;
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
-    output.finish(progress).await
+    let mut result = result_with_backups(output.finish(progress).await?);
+    result.backups.iter_mut().for_each(|backup| backup.pause = pause);
+    Ok(result)
+}
+
+/// Returns how long the writers were frozen.
+async fn while_staged(
+    node: &VolumeTaskContext,
+    volumes: &[String],
+    limit: Duration,
+    refresh: impl Future<Output = Result<(), String>>,
+) -> Result<Duration, String> {
+    let writers = without_paused(node, writers(node, volumes).await?).await?;
+    let files = (node.program.as_path(), node.data_dir.as_deref());
+    let Some(paused) = staging::while_frozen(&*node.runtime, files, &writers, limit, refresh).await? else {
+        node.overruns.lock().insert(volumes.to_vec());
+        return Err(staging::too_long(limit));
+    };
+    node.overruns.lock().remove(volumes);
+    check_writers(node, volumes, &writers).await.map(|()| paused)
 }
 
 async fn copy(

@@ -38,15 +38,15 @@ use super::{
 use crate::{mirrors, runtime::VolumeView};
 
 /// A volume that is being restored.
-struct RestoreTarget {
+pub(super) struct RestoreTarget {
     name: String,
     /// The directory that containers mount.
     content: PathBuf,
-    staging: PathBuf,
+    pub(super) staging: PathBuf,
     /// Removes the staging directory, and the volume if it is new.
     undo: OnDrop,
     /// Set for a path at a project's home.
-    home: Option<HomeRestore>,
+    pub(super) home: Option<HomeRestore>,
 }
 
 pub(super) async fn restore(
@@ -135,7 +135,7 @@ async fn with_journal(
 }
 
 /// Normalizes a path inside a volume; `None` = the whole volume.
-fn relative_path(text: &str) -> Result<Option<PathBuf>, String> {
+pub(super) fn relative_path(text: &str) -> Result<Option<PathBuf>, String> {
     let parts = Path::new(text).components();
     if parts.clone().any(|part| part == Component::ParentDir) {
         return Err(format!("path {text:?} must not contain `..`"));
@@ -175,7 +175,7 @@ async fn check_all(
 }
 
 /// Creates an empty staging directory, and the volume if it is missing.
-async fn prepare(
+pub(super) async fn prepare(
     node: &VolumeTaskContext,
     name: &str,
     known: &[VolumeView],
@@ -222,15 +222,14 @@ async fn commit(
             let (directory, path) = (content.clone(), path.clone());
             let found = blocking(move || replaced_part(&directory, path.as_deref())).await;
             let (part, has_data) = found.map_err(|error| cannot_replace(name, &error))?;
+            let restored = staging.join(CONTENT);
+            let record = blocking(move || home_volumes::take_source_record(&restored)).await;
+            let record = record.map_err(|error| cannot_replace(name, &error))?;
             if let Some(home) = home {
-                home_volumes::add_steps(
-                    &mut journal,
-                    home,
-                    part,
-                    node.home(name).is_some_and(|one| one.stale),
-                )
-                .await
-                .map_err(|error| cannot_replace(name, &error))?;
+                let is_stale = node.home(name).is_some_and(|one| one.stale);
+                home_volumes::add_steps(&mut journal, home, (part, record), is_stale)
+                    .await
+                    .map_err(|error| cannot_replace(name, &error))?;
                 continue;
             }
             // Unlike `join`, this adds no trailing slash for an empty path.
@@ -285,7 +284,7 @@ async fn create_aside(node: &VolumeTaskContext, aside: &str, name: &str) -> Resu
 
 /// Returns the part of a volume that a restore of `path` replaces, and whether it holds data. That is the path itself
 /// or its first missing ancestor. An empty volume is replaced as a whole.
-fn replaced_part(content: &Path, path: Option<&Path>) -> io::Result<(PathBuf, bool)> {
+pub(super) fn replaced_part(content: &Path, path: Option<&Path>) -> io::Result<(PathBuf, bool)> {
     let mut part = PathBuf::new();
     if is_empty(content)? {
         return Ok((part, false));

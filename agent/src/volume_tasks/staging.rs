@@ -1,7 +1,7 @@
 //! Freezes the writers of volumes while `skein-volumes` refreshes its staging copy.
 //!
-//! Invariant: they are thawed within [`PAUSE_LIMIT`], and neither Docker nor a disk is needed for that. If the agent dies
-//! first, systemd runs [`thaw_abandoned`].
+//! Invariant: they are thawed within the limit, and neither Docker nor a disk is needed for that. If the agent hangs or
+//! dies, a second process thaws them. If systemd kills both, it runs [`thaw_abandoned`].
 
 use std::{
     collections::BTreeSet,
@@ -13,10 +13,10 @@ use std::{
 
 use futures_util::future::try_join_all;
 use skein_os::durable_file;
-use skein_volumes_protocol::{PAUSE_LIMIT, STAGING_REMEDY, VolumeDirectory};
-use tokio::time::{Instant, timeout};
+use skein_volumes_protocol::{RepositoryOperation, STAGING_REMEDY, VolumeDirectory, pause_remedy};
+use tokio::time::{Instant, timeout_at};
 
-use super::{VolumeTaskContext, directories::blocking};
+use super::{VolumeTaskContext, directories::blocking, process};
 use crate::{
     identity::PersistentIdentity,
     runtime::{ContainerRuntime, docker},
@@ -24,6 +24,8 @@ use crate::{
 
 /// The containers that may be frozen, one id per line. Only one staged backup runs at a time.
 const FILE: &str = "frozen-containers";
+/// The second process waits this much longer than the agent.
+const GUARD_DELAY: Duration = Duration::from_millis(500);
 
 /// Where the staging copy may be, in order of preference. The volumes may be on a larger disk than the agent's data.
 pub(super) fn directories(node: &VolumeTaskContext, volumes: &[VolumeDirectory]) -> Vec<PathBuf> {
@@ -34,40 +36,52 @@ pub(super) fn directories(node: &VolumeTaskContext, volumes: &[VolumeDirectory])
         .collect()
 }
 
-/// Runs `refresh` while the writers are frozen, and returns how long they were.
+/// Runs `refresh` while the writers are frozen, and returns how long they were; `None` = the limit was too short.
 pub(super) async fn while_frozen(
     runtime: &dyn ContainerRuntime,
-    data_dir: Option<&Path>,
+    (program, data_dir): (&Path, Option<&Path>),
     writers: &BTreeSet<String>,
+    limit: Duration,
     refresh: impl Future<Output = Result<(), String>>,
-) -> Result<Duration, String> {
+) -> Result<Option<Duration>, String> {
     if writers.is_empty() {
-        return refresh.await.map(|()| Duration::ZERO);
+        return refresh.await.map(|()| Some(Duration::ZERO));
     }
-    let _guard = ThawOnDrop { runtime, data_dir, writers };
+    let mut guard = ThawOnDrop { runtime, data_dir, writers, process: None };
     if let Some(directory) = data_dir.map(Path::to_owned) {
         let list = Vec::from_iter(writers.iter().cloned()).join("\n");
         let saved = blocking(move || durable_file::replace(&directory, FILE, list.as_bytes())).await;
         saved.map_err(|error| format!("failed to write to the agent's data directory: {error}"))?;
     }
     let began = Instant::now();
-    let pause = timeout(PAUSE_LIMIT, async {
+    let files = Vec::from_iter(writers.iter().filter_map(|writer| docker::thaw_request(writer)));
+    if !files.is_empty() {
+        let work = RepositoryOperation::Thaw { after: limit + GUARD_DELAY, files };
+        let (input, output) = process::start(program, process::no_repository(), work).await?;
+        guard.process = Some((output, input));
+    }
+    let pause = timeout_at(began + limit, async {
         let frozen = try_join_all(writers.iter().map(|writer| runtime.freeze(writer))).await;
         frozen.map_err(|error| {
             format!("failed to pause a container: {error}; if that recurs, {STAGING_REMEDY}")
         })?;
         refresh.await
     });
-    pause.await.map_err(|_| {
-        format!("a consistent copy needs a pause of over {PAUSE_LIMIT:?}, so none was made: {STAGING_REMEDY}")
-    })??;
-    Ok(began.elapsed())
+    let done = pause.await.ok().transpose()?;
+    // An agent that has hung sees the result before the timeout, although the writers may have resumed in between.
+    Ok(done.map(|()| began.elapsed()).filter(|pause| *pause < limit))
+}
+
+pub(super) fn too_long(limit: Duration) -> String {
+    format!("a consistent copy needs a pause of over {limit:?}, so none was made: {}", pause_remedy(limit))
 }
 
 struct ThawOnDrop<'a> {
     runtime: &'a dyn ContainerRuntime,
     data_dir: Option<&'a Path>,
     writers: &'a BTreeSet<String>,
+    /// In this order, it is killed before it sees the end of its input.
+    process: Option<(process::VolumeProcessOutput, process::VolumeProcessInput)>,
 }
 
 impl Drop for ThawOnDrop<'_> {
@@ -101,6 +115,8 @@ pub(super) fn recover(data_dir: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::timeout;
+
     use super::*;
     use crate::runtime::fake::FakeRuntime;
 
@@ -116,10 +132,15 @@ mod tests {
                 Ok(())
             };
             let began = Instant::now();
-            let done =
-                timeout(Duration::from_secs(canceled_at), while_frozen(&engine, None, &writers, refresh))
-                    .await;
-            assert_eq!((began.elapsed().as_secs(), done.ok().map(|done| done.is_ok())), (paused, outcome));
+            let done = timeout(
+                Duration::from_secs(canceled_at),
+                while_frozen(&engine, (Path::new(""), None), &writers, Duration::from_secs(5), refresh),
+            )
+            .await;
+            assert_eq!(
+                (began.elapsed().as_secs(), done.ok().map(|done| done.unwrap().is_some())),
+                (paused, outcome)
+            );
             assert!(engine.paused().is_empty());
         }
     }

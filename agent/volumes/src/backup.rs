@@ -14,6 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rayon::ThreadPool;
 use rustic_core::{
     BlobId, ErrorKind, ParentOptions, ReadSource, ReadSourceEntry, RusticError, RusticResult,
     SnapshotOptions, StringList,
@@ -40,6 +41,8 @@ pub(crate) struct NewBackup {
     pub(crate) tags: StringList,
     pub(crate) replica: Replica,
     pub(crate) options: BackupOptions,
+    /// A thread with the normal priority, for the work that a paused service waits for.
+    pub(crate) urgent: ThreadPool,
 }
 
 impl NewBackup {
@@ -58,7 +61,8 @@ impl NewBackup {
             );
         }
         let paths: Vec<_> = volumes.iter().map(|volume| Path::new("/").join(&volume.name)).collect();
-        let source = VolumeSource::new(volumes, &self.options.excludes, problems, progress)?;
+        let mut source = VolumeSource::new(volumes, &self.options.excludes, problems, progress)?;
+        source.source_records = self.options.source_records.clone();
         if self.options.staging.is_empty() {
             return self.save(&paths, ParentOptions::default(), |this, _, _| this.start(source));
         }
@@ -66,9 +70,11 @@ impl NewBackup {
             let previous = snapshots::latest_start(repository, &this.replica.node, &paths, current);
             let times =
                 BackupTimes { previous: previous.map_err(|error| this.access.explain(&error))?, current };
-            let copy = StagingCopy::prepare(source, &this.options.staging, times)?;
-            let staged = this.start(copy)?.refresh(&this.access.problems)?;
-            this.agent.wait_for_end().map(|()| staged)
+            let copy = StagingCopy::prepare(source, &this.options, times)?;
+            this.urgent.install(|| {
+                let staged = this.start(copy)?.refresh(&this.access.problems)?;
+                this.agent.wait_for_end().map(|()| staged)
+            })
         })
     }
 

@@ -1,12 +1,12 @@
 //! What a backup has found in each volume, so that retention can recognize a loss of data.
 //!
-//! Invariant: empty files and the record of project files are not data.
+//! Invariant: empty files and the records of project files are not data.
 
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 use rustic_core::{jiff::Timestamp, repofile::SnapshotFile};
-use skein_project_files::VOLUME_RECORD;
+use skein_project_files::{SOURCE_RECORD, VOLUME_RECORD};
 
 use crate::snapshots::mark_empty;
 
@@ -52,7 +52,10 @@ impl ContentCounter {
         let volume = saved_as.iter().nth(1).unwrap_or_default().to_string_lossy().into_owned();
         let mut volumes = self.0.lock();
         let summary = volumes.entry(volume).or_insert(ContentSummary::EMPTY);
-        if found.is_file() && found.len() > 0 && !saved_as.ends_with(VOLUME_RECORD) {
+        if found.is_file()
+            && found.len() > 0
+            && ![VOLUME_RECORD, SOURCE_RECORD].iter().any(|name| saved_as.ends_with(name))
+        {
             let created = found.created().ok().and_then(|time| Timestamp::try_from(time).ok());
             summary.bytes = summary.bytes.saturating_add(found.len());
             summary.oldest = summary.oldest.min(created.map_or(0, Timestamp::as_millisecond));

@@ -6,6 +6,7 @@
 //! See `agent/src/volume_tasks` for the agent's side, including all access to Docker.
 
 mod backup;
+mod block_hashes;
 mod bucket;
 mod budget;
 mod cluster;
@@ -32,8 +33,9 @@ mod tree_writer;
 mod verify;
 mod volume_source;
 
-use std::{fs, process::ExitCode};
+use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
+use rayon::ThreadPoolBuilder;
 use skein_volumes_protocol::{
     Backup, BackupOptions, FromProcess, Replica, RepositoryOperation, RepositoryTask,
 };
@@ -74,11 +76,25 @@ fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Ba
         // A stopped service waits for the last pass, so a move keeps the normal priority.
         RepositoryOperation::Send { volumes } => transfer::sender::run(volumes).map(|()| Vec::new()),
         RepositoryOperation::Receive { volumes } => transfer::receiver::run(volumes).map(|()| Vec::new()),
+        RepositoryOperation::Thaw { after, files } => {
+            thaw(after, files);
+            Ok(Vec::new())
+        }
         work => use_repository(RepositoryTask { repository, work }),
     }
 }
 
+fn thaw(after: Duration, files: Vec<(PathBuf, String)>) {
+    pipe::wait_for_exit(after);
+    for (file, state) in files {
+        // The container may have exited.
+        let _ = fs::write(file, state);
+    }
+}
+
 fn use_repository(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Backup>, String> {
+    // The priority belongs to a thread, which cannot raise it again.
+    let urgent = ThreadPoolBuilder::new().num_threads(1).build().map_err(|error| error.to_string())?;
     // Failures are harmless: the backup only competes more with the node's containers.
     let _ = rustix::process::nice(NICENESS);
     let only = |backup| vec![backup];
@@ -89,7 +105,8 @@ fn use_repository(RepositoryTask { repository, work }: RepositoryTask) -> Result
         RepositoryOperation::Open => access.writable().map(|_| Vec::new()),
         RepositoryOperation::Reopen => access.writable_if_present().map(|_| Vec::new()),
         RepositoryOperation::BackUp { replica, volumes, options } => {
-            let backup = NewBackup { access, agent, tags: snapshots::tags(&replica), replica, options };
+            let backup =
+                NewBackup { access, agent, tags: snapshots::tags(&replica), replica, options, urgent };
             if is_stream { backup.save_content() } else { backup.save_volumes(volumes) }.map(only)
         }
         RepositoryOperation::Restore { backup, volumes, options } => {
@@ -106,14 +123,14 @@ fn use_repository(RepositoryTask { repository, work }: RepositoryTask) -> Result
         RepositoryOperation::Verify { scope, sample_bytes } => verify::verify(&access, &scope, sample_bytes),
         RepositoryOperation::SaveCopy { node, volumes } => {
             let (replica, options) = (Replica { node, ..Replica::default() }, BackupOptions::default());
-            let copy = NewBackup { access, agent, tags: snapshots::copy_tags(), replica, options };
+            let copy = NewBackup { access, agent, tags: snapshots::copy_tags(), replica, options, urgent };
             copy.save_volumes(volumes).map(only)
         }
         RepositoryOperation::DeleteCopy { backup } => {
             prune::delete_copy(&access, &backup).map(|()| Vec::new())
         }
-        RepositoryOperation::Send { .. } | RepositoryOperation::Receive { .. } => {
-            Err("a move does not use a repository".to_owned())
-        }
+        RepositoryOperation::Send { .. }
+        | RepositoryOperation::Receive { .. }
+        | RepositoryOperation::Thaw { .. } => Err("the task does not use a repository".to_owned()),
     }
 }

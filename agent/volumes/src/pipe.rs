@@ -8,6 +8,7 @@ use std::{
     process,
     sync::mpsc,
     thread,
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -26,6 +27,13 @@ pub(crate) fn task() -> Result<RepositoryTask, String> {
             error.column()
         )
     })
+}
+
+/// Waits for at most this long until the agent has closed the pipe.
+pub(crate) fn wait_for_exit(limit: Duration) {
+    let (sender, closed) = mpsc::channel();
+    thread::spawn(move || sender.send(read_line().is_err()));
+    let _ = closed.recv_timeout(limit);
 }
 
 pub(crate) fn send(message: &FromProcess) -> io::Result<()> {

@@ -23,7 +23,7 @@ use rustic_core::{
     jiff::Timestamp,
     repofile::{BlobType, Node, SnapshotFile},
 };
-use skein_volumes_protocol::{PAUSE_LIMIT, STAGING_REMEDY};
+use skein_volumes_protocol::{BackupOptions, STAGING_REMEDY, pause_remedy};
 
 use crate::{
     content_summary::ContentCounter,
@@ -37,8 +37,6 @@ use crate::{
 const TIMESTAMP_LAG_SECONDS: i64 = 2;
 /// Files that were written this recently are likely to change again, so their copies must fit on the disk.
 const RECENT_SECONDS: i64 = 3600;
-/// A rehearsal competes with the writers, so it may take longer than the pause.
-const HOPELESS: Duration = PAUSE_LIMIT.saturating_mul(2);
 
 /// When the backups started.
 #[derive(Clone, Copy)]
@@ -64,10 +62,10 @@ pub(crate) struct StagingCopy {
 impl StagingCopy {
     pub(crate) fn prepare(
         source: VolumeSource,
-        directories: &[PathBuf],
+        options: &BackupOptions,
         times: BackupTimes,
     ) -> Result<Self, String> {
-        let began = Instant::now();
+        let (began, directories, limit) = (Instant::now(), &options.staging, options.pause_limit);
         let mut changed: Vec<_> =
             source.files().filter(|(_, found)| is_newer(found.ctime(), times.previous)).collect();
         changed.sort_by_key(|(_, found)| Reverse(found.mtime()));
@@ -86,8 +84,10 @@ impl StagingCopy {
         let space = if all <= file.limit { all } else { recent.max(file.limit / 2) };
         let mut staging = Self { source, times, file, copies: HashMap::new() };
         staging.copy_within(changed, space)?;
-        if began.elapsed() > HOPELESS {
-            staging.rehearse(HOPELESS)?;
+        // A rehearsal competes with the writers, so it may take longer than the pause.
+        let hopeless = if options.has_overrun { limit * 3 / 4 } else { limit * 2 };
+        if began.elapsed() > hopeless {
+            staging.rehearse(hopeless, limit)?;
         }
         Ok(staging)
     }
@@ -103,26 +103,27 @@ impl StagingCopy {
             let Some(left) = space.checked_sub(disk_usage(&listed)) else { continue };
             space = left;
             let copy =
-                self.file.copy(&path, original, found.len()).map_err(|error| not_copied(&path, &error))?;
+                self.file.copy(&path, &original, found.len()).map_err(|error| not_copied(&path, &error))?;
             self.copies.insert(path, (found, copy));
         }
         Ok(())
     }
 
     /// Does the work of a refresh while the writers run, so that they are not paused in vain.
-    fn rehearse(&mut self, limit: Duration) -> Result<(), String> {
+    fn rehearse(&mut self, within: Duration, limit: Duration) -> Result<(), String> {
         let began = Instant::now();
         for (count, (path, listed)) in (1_u64..).zip(self.source.files()) {
             if is_newer(listed.ctime(), Some(self.times.current))
                 && let Ok(Some((original, found))) = open_regular(&path)
             {
                 self.copies.remove(&path);
-                self.file.copy(&path, original, found.len()).map_err(|error| not_copied(&path, &error))?;
+                self.file.copy(&path, &original, found.len()).map_err(|error| not_copied(&path, &error))?;
             }
-            if began.elapsed() >= limit {
+            if began.elapsed() >= within {
                 return Err(format!(
-                    "a consistent copy needs a pause of over {PAUSE_LIMIT:?}, so none was made (a trial got only to \
-                     file {count}, {path:?}): {STAGING_REMEDY}"
+                    "a consistent copy needs a pause of over {limit:?}, so none was made (a trial got only to \
+                     file {count}, {path:?}): {}",
+                    pause_remedy(limit)
                 ));
             }
         }
@@ -144,7 +145,7 @@ impl StagingCopy {
                 None if !is_active => None,
                 _ => {
                     let copy = open_unchanged(&path, &node)
-                        .and_then(|file| self.file.copy(&path, file, node.meta.size));
+                        .and_then(|file| self.file.copy(&path, &file, node.meta.size));
                     refreshed.push((path.clone(), node.clone()));
                     // With its real `ctime`, this backup or the next could mistake the file for unchanged.
                     node.meta.ctime = Some(self.times.current);
@@ -268,7 +269,12 @@ mod tests {
         let volume = VolumeDirectory { name: "data".to_owned(), folder: path.clone() };
         let source =
             VolumeSource::new(vec![volume], &[], BackupErrors::default(), Default::default()).unwrap();
-        (directory, file, StagingCopy::prepare(source, &[path], BackupTimes { previous, current }).unwrap())
+        let options = BackupOptions {
+            staging: vec![path],
+            pause_limit: Duration::from_mins(1),
+            ..BackupOptions::default()
+        };
+        (directory, file, StagingCopy::prepare(source, &options, BackupTimes { previous, current }).unwrap())
     }
 
     fn read(staged: &StagedVolumes) -> Option<String> {
@@ -317,8 +323,12 @@ mod tests {
     #[test]
     fn a_slow_rehearsal_fails_and_a_fast_one_does_not_replace_the_refresh() {
         let (_directory, file, mut copy) = prepare(None, Timestamp::now());
-        assert!(copy.rehearse(Duration::ZERO).unwrap_err().ends_with(STAGING_REMEDY));
-        copy.rehearse(Duration::MAX).unwrap();
+        assert!(
+            copy.rehearse(Duration::ZERO, Duration::from_secs(5))
+                .unwrap_err()
+                .contains("max_pause_seconds=10")
+        );
+        copy.rehearse(Duration::MAX, Duration::ZERO).unwrap();
         fs::write(file, "new").unwrap();
         assert_eq!(read(&copy.refresh(&BackupErrors::default()).unwrap()).unwrap(), "new");
     }

@@ -1,9 +1,10 @@
-//! Holds temporary copies of many files in one unnamed, sparse file.
+//! Holds temporary copies of many files in one unnamed, sparse file. Large files are reflinks where that is possible.
 //!
-//! Invariant: it uses at most half of the disk's free space, and the kernel frees that however the process exits.
+//! Invariant: it uses at most half of the disk's free space, and the kernel frees that however the process exits. A
+//! reflink counts in full, because every write to its original then needs a new block.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs::{self, File},
     io::{self, Read},
     ops::Range,
@@ -12,11 +13,16 @@ use std::{
     sync::Arc,
 };
 
-use rustix::fs::{Mode, OFlags};
+use rustix::{
+    fs::{Mode, OFlags, ioctl_ficlone},
+    process::{Resource, getrlimit},
+};
 use skein_volumes_protocol::STAGING_REMEDY;
 
-/// The unit in which a copy is compared with its original. Two of them fit in a core's cache.
-const BLOCK: u64 = 64 << 10;
+use crate::block_hashes::BlockHashes;
+
+/// The unit in which a copy is compared with its original.
+const BLOCK: usize = 64 << 10;
 const PAGE: u64 = 4096;
 const MIB: u64 = 1 << 20;
 
@@ -26,7 +32,12 @@ pub(crate) struct StagingFile {
     pub(crate) limit: u64,
     end: u64,
     /// The space that is set aside for each file.
-    extents: HashMap<PathBuf, Range<u64>>,
+    extents: HashMap<PathBuf, (Range<u64>, BlockHashes<BLOCK>)>,
+    /// Where reflinks may be created.
+    directories: Vec<PathBuf>,
+    /// The disk usage of each file that has a reflink.
+    reflinks: HashMap<PathBuf, u64>,
+    devices_without_reflinks: HashSet<u64>,
 }
 
 /// Reads a part of a file.
@@ -46,7 +57,9 @@ impl StagingFile {
         let mut reasons = Vec::new();
         for directory in directories {
             reasons.push(match Self::create_in(directory) {
-                Ok(staging) if needed <= staging.limit => return Ok(staging),
+                Ok(staging) if needed <= staging.limit => {
+                    return Ok(Self { directories: directories.to_vec(), ..staging });
+                }
                 Ok(staging) => format!("{} has {} MiB", directory.display(), staging.limit * 2 / MIB),
                 Err(error) => format!("{}: {error}", directory.display()),
             });
@@ -60,53 +73,81 @@ impl StagingFile {
     }
 
     fn create_in(directory: &Path) -> io::Result<Self> {
-        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR)?);
-        let disk = rustix::fs::fstatvfs(&file)?;
+        let (file, limit) = unnamed_file(directory)?;
+        let (extents, directories, reflinks, devices_without_reflinks) = Default::default();
         Ok(Self {
             file: file.into(),
-            limit: disk.f_bavail * disk.f_frsize / 2,
+            limit,
             end: 0,
-            extents: HashMap::new(),
+            extents,
+            directories,
+            reflinks,
+            devices_without_reflinks,
         })
     }
 
     /// Creates or updates the copy of `path`. Only blocks that differ are written, so holes stay holes, and an update
     /// rarely waits for the disk.
-    pub(crate) fn copy(&mut self, path: &Path, original: File, size: u64) -> io::Result<FileSlice> {
-        let start = self.allocate(path, size)?;
-        let (mut original, mut end) = (original.take(size), start);
-        let mut new = vec![0; usize::try_from(size.min(BLOCK)).map_err(io::Error::other)?];
-        let mut old = new.clone();
-        loop {
-            let read = original.read(&mut new)?;
-            if read == 0 {
-                return Ok(FileSlice { file: Arc::clone(&self.file), range: start..end });
-            }
-            self.file.read_exact_at(&mut old[..read], end)?;
-            if new[..read] != old[..read] {
-                if disk_usage(&self.file.metadata()?) + read as u64 > self.limit {
-                    return Err(io::Error::other(format!(
-                        "it needs over half of the free space: {STAGING_REMEDY}"
-                    )));
-                }
-                self.file.write_all_at(&new[..read], end)?;
-            }
-            end += read as u64;
+    pub(crate) fn copy(&mut self, path: &Path, original: &File, size: u64) -> io::Result<FileSlice> {
+        if size >= MIB
+            && let Some(file) = self.reflink(path, original)
+        {
+            return Ok(FileSlice { file: file.into(), range: 0..size });
         }
+        let known = self.extents.remove(path).filter(|(extent, _)| extent.end - extent.start >= size);
+        let (extent, mut hashes) = match known {
+            Some(known) => known,
+            None => (self.allocate(size)?, BlockHashes::default()),
+        };
+        let write = |offset, block: &[u8]| {
+            if disk_usage(&self.file.metadata()?) + block.len() as u64 > self.limit {
+                return Err(io::Error::other(format!(
+                    "it needs over half of the free space: {STAGING_REMEDY}"
+                )));
+            }
+            self.file.write_all_at(block, extent.start + offset)
+        };
+        hashes.update(original, size, write, drop)?;
+        let range = extent.start..extent.start + size;
+        self.extents.insert(path.to_owned(), (extent, hashes));
+        Ok(FileSlice { file: Arc::clone(&self.file), range })
     }
 
-    /// Returns the offset of the copy. A hole after it lets the file double in size without moving.
-    fn allocate(&mut self, path: &Path, size: u64) -> io::Result<u64> {
-        if let Some(extent) = self.extents.get(path).filter(|extent| extent.end - extent.start >= size) {
-            return Ok(extent.start);
+    /// `None` = the file must be copied.
+    fn reflink(&mut self, path: &Path, original: &File) -> Option<File> {
+        let found = original.metadata().ok()?;
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        self.reflinks.remove(path);
+        if self.devices_without_reflinks.contains(&found.dev())
+            || self.reflinks.len() as u64 > descriptors / 2
+        {
+            return None;
         }
+        let needed = self.reflinks.values().sum::<u64>() + disk_usage(&found);
+        let mut files = self.directories.iter().filter_map(|directory| unnamed_file(directory).ok());
+        let linked = files.find(|(file, limit)| needed <= *limit && ioctl_ficlone(file, original).is_ok());
+        if linked.is_some() {
+            self.reflinks.insert(path.to_owned(), disk_usage(&found));
+        } else if self.reflinks.is_empty() {
+            self.devices_without_reflinks.insert(found.dev());
+        }
+        linked.map(|(file, _)| file)
+    }
+
+    /// A hole after the copy lets the file double in size without moving.
+    fn allocate(&mut self, size: u64) -> io::Result<Range<u64>> {
         let start = self.end;
         self.end += (size * 2).next_multiple_of(PAGE);
-        self.file.set_len(self.end)?;
-        self.extents.insert(path.to_owned(), start..self.end);
-        Ok(start)
+        self.file.set_len(self.end).map(|()| start..self.end)
     }
+}
+
+/// Also returns half of the free space.
+fn unnamed_file(directory: &Path) -> io::Result<(File, u64)> {
+    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR)?);
+    let disk = rustix::fs::fstatvfs(&file)?;
+    Ok((file, disk.f_bavail * disk.f_frsize / 2))
 }
 
 impl Read for FileSlice {
@@ -129,12 +170,17 @@ mod tests {
         let reason = StagingFile::create(&directories, u64::MAX).err().unwrap();
         assert!(reason.ends_with(STAGING_REMEDY), "{reason}");
 
-        let mut staging = StagingFile { limit: MIB, ..StagingFile::create(&directories, 1).unwrap() };
+        // Without directories, it makes no reflinks.
+        let mut staging = StagingFile {
+            limit: MIB,
+            directories: Vec::new(),
+            ..StagingFile::create(&directories, 1).unwrap()
+        };
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
         let path = directory.path().join("file");
         for (byte, fits) in [(0, true), (1, false)] {
             fs::write(&path, vec![byte; 2 << 20]).unwrap();
-            assert_eq!(staging.copy(&path, File::open(&path).unwrap(), 2 * MIB).is_ok(), fits);
+            assert_eq!(staging.copy(&path, &File::open(&path).unwrap(), 2 * MIB).is_ok(), fits);
         }
     }
 }

@@ -7,6 +7,7 @@
 //! `rustic_core` detects which files have changed, and stores them.
 
 use std::{
+    collections::BTreeMap,
     ffi::OsString,
     fs::{self, File},
     io::{self, Read, Take},
@@ -23,7 +24,7 @@ use rustix::{
     fs::{Mode, OFlags},
     io::Errno,
 };
-use skein_project_files::{SINGLE_FILE, VOLUME_RECORD};
+use skein_project_files::{SINGLE_FILE, SOURCE_RECORD, VOLUME_RECORD};
 use skein_volumes_protocol::VolumeDirectory;
 
 use crate::{
@@ -36,6 +37,8 @@ pub(crate) struct VolumeSource {
     problems: BackupErrors,
     progress: ProgressReporter,
     pub(crate) content: ContentCounter,
+    /// As in `BackupOptions`.
+    pub(crate) source_records: BTreeMap<String, PathBuf>,
 }
 
 impl VolumeSource {
@@ -51,13 +54,24 @@ impl VolumeSource {
             patterns.add_line(None, pattern).map_err(invalid)?;
         }
         let excludes = patterns.build().map_err(invalid)?;
-        Ok(Self { volumes, excludes, problems, progress, content: ContentCounter::default() })
+        Ok(Self {
+            volumes,
+            excludes,
+            problems,
+            progress,
+            content: ContentCounter::default(),
+            source_records: BTreeMap::new(),
+        })
     }
 
     pub(crate) fn walk(&self) -> Walk {
         let volumes = self.volumes.iter().map(|volume| (OsString::from(&volume.name), volume.folder.clone()));
         let root = Level { path: "/".into(), names: volumes.collect::<Vec<_>>().into_iter() };
-        Walk { open: vec![root], excludes: self.excludes.clone() }
+        Walk {
+            open: vec![root],
+            excludes: self.excludes.clone(),
+            source_records: self.source_records.clone(),
+        }
     }
 
     /// The local path and the metadata of each regular file.
@@ -95,6 +109,7 @@ pub(crate) struct Walk {
     /// The stack of directories, from the root to the current one.
     open: Vec<Level>,
     excludes: Gitignore,
+    source_records: BTreeMap<String, PathBuf>,
 }
 
 impl Walk {
@@ -107,7 +122,8 @@ impl Walk {
         let volume = self.open.get(1).filter(|_| !self.excludes.is_empty());
         let relative = volume.and_then(|volume| saved_as.strip_prefix(&volume.path).ok());
         relative.is_some_and(|path| {
-            path != Path::new(VOLUME_RECORD) && self.excludes.matched(path, is_directory).is_ignore()
+            ![VOLUME_RECORD, SOURCE_RECORD].map(Path::new).contains(&path)
+                && self.excludes.matched(path, is_directory).is_ignore()
         })
     }
 }
@@ -147,7 +163,10 @@ impl Iterator for Walk {
             }
             let found = found.and_then(|found| {
                 if found.is_dir() {
-                    let names = names(&path, self.open.len() == 1)?.into_iter();
+                    let is_volume = self.open.len() == 1;
+                    let record =
+                        name.to_str().filter(|_| is_volume).and_then(|name| self.source_records.get(name));
+                    let names = names(&path, is_volume, record)?.into_iter();
                     self.open.push(Level { path: saved_as.clone(), names });
                 }
                 Ok(found)
@@ -165,12 +184,19 @@ fn record_of(content: &Path) -> Option<PathBuf> {
     Some(content.with_file_name(VOLUME_RECORD)).filter(|record| record.is_file())
 }
 
-fn names(directory: &Path, is_volume: bool) -> io::Result<Vec<(OsString, PathBuf)>> {
+fn names(
+    directory: &Path,
+    is_volume: bool,
+    source_record: Option<&PathBuf>,
+) -> io::Result<Vec<(OsString, PathBuf)>> {
     let entries = fs::read_dir(directory)?.map(|entry| entry.map(|entry| (entry.file_name(), entry.path())));
     let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
     // A volume that was just restored still has the record of its backup.
     if is_volume && entries.iter().all(|(name, _)| name != VOLUME_RECORD) {
         entries.extend(record_of(directory).map(|record| (VOLUME_RECORD.into(), record)));
+    }
+    if let Some(record) = source_record.filter(|_| entries.iter().all(|(name, _)| name != SOURCE_RECORD)) {
+        entries.push((SOURCE_RECORD.into(), record.clone()));
     }
     entries.sort_unstable_by(|(a, _), (b, _)| a.as_encoded_bytes().cmp(b.as_encoded_bytes()));
     Ok(entries)

@@ -3,11 +3,11 @@
 //! Invariant: Git runs no program that the repository configures, because a container may have written to it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     fs::{self, File},
     io,
-    os::unix::ffi::OsStrExt as _,
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
     path::{Component, Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -62,6 +62,36 @@ pub(crate) fn tracked_files(project: &Path, root: &Path) -> io::Result<Option<BT
     Ok(listed.map(|listed| listed.split(|byte| *byte == 0).filter_map(parse).collect()))
 }
 
+/// The tracked files at or below `root` that are as Git has checked them out, or have their staged content. `git status`
+/// would run the repository's filters, so this compares the size and time in the index, as that command does first.
+pub(crate) fn unmodified_files(project: &Path, root: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let (Some(top), Some(tracked)) = (top_of(project), tracked_files(project, root)?) else {
+        return Ok(BTreeSet::new());
+    };
+    let [list, flags, debug, submodules] =
+        ["ls-files", "-z", "--debug", "--recurse-submodules"].map(OsStr::new);
+    let listed = run(top, [list, flags, debug, submodules])?.unwrap_or_default();
+    // Each name is followed by a NUL and five lines.
+    let (mut parts, mut cached) = (listed.split(|byte| *byte == 0), BTreeMap::new());
+    let mut name = parts.next().unwrap_or_default();
+    for part in parts {
+        let lines = Vec::from_iter(part.splitn(6, |byte| *byte == b'\n'));
+        let [_, time, _, _, size, next] = lines[..] else { break };
+        cached.insert(top.join(OsStr::from_bytes(name)), (time, size));
+        name = next;
+    }
+    let is_unmodified = |(name, staged): &(PathBuf, String)| {
+        let path = join(root, name);
+        let is_cached =
+            cached.get(&path).zip(path.symlink_metadata().ok()).is_some_and(|((time, size), found)| {
+                *time == format!("  mtime: {}:{}", found.mtime(), found.mtime_nsec()).as_bytes()
+                    && size.starts_with(format!("  size: {}\t", found.len()).as_bytes())
+            });
+        is_cached || current_id(&path, staged).is_ok_and(|id| id == *staged)
+    };
+    Ok(tracked.into_iter().filter(is_unmodified).map(|(name, _)| name).collect())
+}
+
 /// Identifies the tracked files at or below `root`, as they are now. It is the same in every checkout of a commit, and
 /// empty if none has content. A file that cannot be read counts as unchanged.
 ///
@@ -79,7 +109,7 @@ pub fn tracked_digest(project: &Path, root: &Path) -> io::Result<String> {
 }
 
 /// The ID of a file's content, in the format of `staged`. `git status` would run the repository's filters.
-pub(crate) fn current_id(path: &Path, staged: &str) -> io::Result<String> {
+fn current_id(path: &Path, staged: &str) -> io::Result<String> {
     let found = path.symlink_metadata()?;
     if found.is_file() {
         blob_id(File::open(path)?, found.len(), staged)

@@ -5,10 +5,14 @@
 
 use std::{
     collections::BTreeSet,
+    ffi::OsStr,
     fs::{self, DirBuilder},
     io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown},
-    path::{Path, PathBuf},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, MetadataExt as _, lchown},
+    },
+    path::{Component, Path, PathBuf},
 };
 
 use skein_common::Timestamp;
@@ -20,8 +24,10 @@ use crate::{
     physical_path::{PhysicalPath, join},
 };
 
-/// Next to the outermost writable path: has a directory for each restore.
+/// Has a directory for each restore.
 const REPLACED: &str = ".skein-replaced";
+/// At the root of a volume in a backup: lists the files that belonged to the release, each followed by a NUL.
+pub const SOURCE_RECORD: &str = ".skein-source-files";
 
 #[derive(Debug, Clone)]
 pub struct HomeRestore {
@@ -50,6 +56,39 @@ fn create_private(directory: &Path) -> io::Result<()> {
 fn check_no_link(path: &Path) -> io::Result<()> {
     let link = PhysicalPath::of(path).links.into_iter().next();
     link.map_or(Ok(()), |link| Err(io::Error::other(format!("{} is a symbolic link", link.display()))))
+}
+
+/// The content of the [`SOURCE_RECORD`] for a directory of a project.
+///
+/// # Errors
+/// When Git cannot be started.
+pub fn source_record(project: &Path, directory: &Path) -> io::Result<Vec<u8>> {
+    let files = git::unmodified_files(project, directory)?;
+    Ok(files.iter().flat_map(|path| [path.as_os_str().as_bytes(), b"\0"]).flatten().copied().collect())
+}
+
+/// Creates the directory for replaced files in `parent`. Old data must not end up in a commit.
+fn create_replaced(parent: &Path) -> io::Result<PathBuf> {
+    let replaced = parent.join(REPLACED);
+    check_no_link(&replaced.join(".gitignore"))?;
+    fs::create_dir_all(&replaced)?;
+    fs::write(replaced.join(".gitignore"), "*\n").map(|()| replaced)
+}
+
+/// A directory for replaced files that is outside the checkout, and so outside its build contexts, with the directory that
+/// contains it. `None` = there is none to which the empty directory `staging` can be renamed.
+fn outside_checkout<'a>(
+    project: &'a Path,
+    staging: &Path,
+    writable: &[PathBuf],
+) -> Option<(&'a Path, PathBuf)> {
+    let checkout = Some(git::top_of(project).unwrap_or(project)).filter(|top| staging.starts_with(top))?;
+    let parent = checkout.parent().filter(|parent| !writable.iter().any(|path| parent.starts_with(path)))?;
+    let replaced = create_replaced(parent).ok()?;
+    // Two mounts can have the same device.
+    let trial = replaced.join(staging.file_name()?);
+    let renamed = fs::rename(staging, &trial).and_then(|()| fs::rename(&trial, staging));
+    renamed.ok().map(|()| (parent, replaced))
 }
 
 impl HomeRestore {
@@ -82,11 +121,10 @@ impl HomeRestore {
         let staging = parent.join(format!(".skein-restoring-{volume}"));
         if_exists(fs::remove_dir_all(&staging))?;
         create_private(&staging)?;
-        // Old data must not end up in a commit.
-        let replaced = parent.join(REPLACED);
-        check_no_link(&replaced.join(".gitignore"))?;
-        fs::create_dir_all(&replaced)?;
-        fs::write(replaced.join(".gitignore"), "*\n")?;
+        let (base, replaced) = match outside_checkout(project, &staging, writable) {
+            Some(outside) => outside,
+            None => (parent, create_replaced(parent)?),
+        };
         let own = [staging.clone(), replaced.clone()];
         let inner = writable
             .iter()
@@ -97,7 +135,7 @@ impl HomeRestore {
             staging,
             aside: replaced
                 .join(at.to_string().replace(['-', ':'], ""))
-                .join(live.strip_prefix(parent).map_err(io::Error::other)?),
+                .join(live.strip_prefix(base).map_err(io::Error::other)?),
             live: live.to_owned(),
             project: project.to_owned(),
             inner: inner.map(Path::to_owned).collect(),
@@ -110,16 +148,56 @@ impl HomeRestore {
     /// # Errors
     /// When Git cannot be started.
     pub fn source_files(&self, copy: Option<&Path>) -> io::Result<BTreeSet<PathBuf>> {
-        let tracked = git::tracked_files(&self.project, &self.live)?.filter(|_| self.live.is_dir());
-        let is_source = |(path, staged): &(PathBuf, String)| match copy {
-            Some(copy) => copy
-                .join(path)
+        let Some(copy) = copy.filter(|_| self.live.is_dir()) else {
+            let files = git::unmodified_files(&self.project, &self.live)?;
+            return Ok(files.into_iter().filter(|_| self.live.is_dir()).collect());
+        };
+        let tracked = git::tracked_files(&self.project, &self.live)?.unwrap_or_default();
+        let is_source = |path: &PathBuf| {
+            copy.join(path)
                 .symlink_metadata()
                 .ok()
-                .is_none_or(|found| MARK_NANOS.contains(&found.mtime_nsec())),
-            None => git::current_id(&self.live.join(path), staged).is_ok_and(|id| id == *staged),
+                .is_none_or(|found| MARK_NANOS.contains(&found.mtime_nsec()))
         };
-        Ok(tracked.into_iter().flatten().filter(is_source).map(|(path, _)| path).collect())
+        Ok(tracked.into_keys().filter(is_source).collect())
+    }
+
+    /// Removes the files from the staged `content` that belonged to an earlier release, and that the current one has
+    /// deleted. `record` is the backup's [`SOURCE_RECORD`]. Returns their names.
+    ///
+    /// # Errors
+    /// When Git cannot be started.
+    pub fn omit_deleted_source(&self, content: &Path, record: &[u8]) -> io::Result<Vec<PathBuf>> {
+        let Some(tracked) = git::tracked_files(&self.project, &self.live)? else { return Ok(Vec::new()) };
+        let mut omitted = Vec::new();
+        for name in record.split(|byte| *byte == 0).map(|name| Path::new(OsStr::from_bytes(name))) {
+            let staged = content.join(name);
+            // A container can have written the record.
+            let is_inside = name.components().all(|part| matches!(part, Component::Normal(_)))
+                && staged.parent().is_some_and(|parent| check_no_link(parent).is_ok());
+            let is_deleted = !tracked.contains_key(name) && self.live.join(name).symlink_metadata().is_err();
+            if is_inside && is_deleted && fs::remove_file(&staged).is_ok() {
+                // Git also removes the directories that become empty.
+                let mut parents = name.ancestors().skip(1).filter(|parent| !self.live.join(parent).exists());
+                let _not_empty = parents.try_for_each(|parent| fs::remove_dir(content.join(parent)));
+                omitted.push(name.to_owned());
+            }
+        }
+        Ok(omitted)
+    }
+
+    /// Whether a container can write to the staging directory.
+    #[must_use]
+    pub fn is_staged_inside(&self) -> bool {
+        self.staging.starts_with(&self.live)
+    }
+
+    /// Whether a build with `COPY .` could copy the replaced files.
+    #[must_use]
+    pub fn is_aside_in_checkout(&self) -> bool {
+        // A host path has the root as its project.
+        self.project.parent().is_some()
+            && self.aside.starts_with(git::top_of(&self.project).unwrap_or(&self.project))
     }
 
     /// Returns the steps that put a `part` of the staged `content` in place, except for the `kept` files.
@@ -255,9 +333,35 @@ mod tests {
     }
 
     #[test]
+    fn a_restore_neither_mixes_releases_nor_leaves_data_in_the_checkout() {
+        let directory = tempfile::tempdir().unwrap();
+        let project = &directory.path().canonicalize().unwrap().join("shop");
+        let app = &project.join("app");
+        fill(project, "app/setup/install=1 app/edited=1 app/upload=1");
+        fs::write(app.join("page"), "2\r\n").unwrap();
+        ["init", "config core.autocrlf true", "add app/setup app/edited app/page"]
+            .into_iter()
+            .for_each(|line| git(project, line));
+        fill(app, "edited=data");
+        let record = source_record(project, app).unwrap();
+        assert_eq!(record, b"page\0setup/install\0");
+        git(project, "rm -rf app/setup app/edited");
+
+        let restore = HomeRestore::begin("v", app, project, &[], Timestamp::default()).unwrap();
+        let content = &restore.staging.join("content");
+        fill(content, "setup/install=1 edited=data page=1 upload=0");
+        let omitted = restore.omit_deleted_source(content, &[&record[..], b"../content/upload"].concat());
+        assert_eq!(omitted.unwrap(), [Path::new("setup/install")]);
+        let renames = restore.renames(content, "".as_ref(), restore.source_files(None).unwrap());
+        renames.unwrap().iter().try_for_each(Rename::apply).unwrap();
+        assert_eq!([list(app), list(&restore.aside)], ["edited=data page=2\r\n upload=0", "upload=1"]);
+        assert!(!app.join("setup").exists() && !restore.aside.starts_with(project));
+    }
+
+    #[test]
     fn a_restore_follows_no_link() {
         let directory = tempfile::tempdir().unwrap();
-        let project = &directory.path().canonicalize().unwrap();
+        let project = &directory.path().canonicalize().unwrap().join("shop");
         fill(project, "app/sub/code=2");
         ["init", "add app"].into_iter().for_each(|line| git(project, line));
         fs::rename(project.join("app/sub"), project.join("outside")).unwrap();

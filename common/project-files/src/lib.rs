@@ -18,7 +18,7 @@ mod physical_path;
 mod unpacked_files;
 
 pub use git::tracked_digest;
-pub use home_restore::{HomeRestore, Rename};
+pub use home_restore::{HomeRestore, Rename, SOURCE_RECORD, source_record};
 pub use ignore_rules::{PathRole, lacks_ignored_content, role_of_path};
 pub use pack_cache::PackCache;
 pub use packed_files::{

@@ -30,6 +30,9 @@ pub struct VolumeBackupConfig {
     /// When services without a policy of their own are backed up: a cron expression in UTC, or [`Self::OFF`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
+    /// The longest time for which such a backup freezes the writers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_pause_seconds: Option<u32>,
 }
 
 impl VolumeBackupConfig {
@@ -37,6 +40,7 @@ impl VolumeBackupConfig {
     pub const DEFAULT_S3_SECRET: &str = "volume-backup-s3";
     /// What `skein backup enable` sets.
     pub const DEFAULT_SCHEDULE: &str = "@hourly";
+    pub const DEFAULT_PAUSE_SECONDS: u32 = 5;
     /// An update without a schedule keeps the current one, because clients before version 0.6 drop the field.
     pub const OFF: &str = "off";
     /// The location of the repository that the cluster's own nodes store.
@@ -50,6 +54,11 @@ impl VolumeBackupConfig {
     #[must_use]
     pub fn disk_percent(&self) -> u32 {
         self.disk_percent.unwrap_or(25)
+    }
+
+    #[must_use]
+    pub fn max_pause_seconds(&self) -> u32 {
+        self.max_pause_seconds.unwrap_or(Self::DEFAULT_PAUSE_SECONDS)
     }
 
     /// How much of a node's limit backups may fill. A prune needs the rest to repack data.
@@ -98,6 +107,9 @@ impl VolumeBackupConfig {
         }
         if !(1..=90).contains(&self.disk_percent()) {
             found.add("config.volume_backups.disk_percent", "must be between 1 and 90");
+        }
+        if !(1..=300).contains(&self.max_pause_seconds()) {
+            found.add("config.volume_backups.max_pause_seconds", "must be between 1 and 300");
         }
         if let Some(cron) = self.schedule.clone().filter(|cron| cron != Self::OFF)
             && let Err(error) = CronCalendar::of(&Schedule::new(cron))

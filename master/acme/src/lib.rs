@@ -14,6 +14,7 @@ mod transport;
 
 pub use environment::{DnsAction, Environment};
 pub use issuer::Issuer;
+pub use transport::parse_retry_after;
 
 #[cfg(test)]
 mod tests;

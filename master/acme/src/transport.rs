@@ -63,8 +63,9 @@ fn check(mut response: Response<Bytes>, now: Timestamp) -> Result<Response<Bytes
     Err(AttemptError { kind, message, retry_after, is_not_found: false })
 }
 
-/// Reads a number of seconds or an HTTP date.
-fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
+/// Reads the value of `Retry-After`: a number of seconds, or an HTTP date.
+#[must_use]
+pub fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
     let until_date = || {
         let date = httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         Some((Timestamp::default() + date).since(now))

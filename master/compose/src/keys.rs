@@ -518,7 +518,11 @@ pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut Dia
             None if entry.key == "x-skein" => {
                 report.error(at, &path, "x-skein is not allowed here: move it into a service");
             }
-            None if entry.key.starts_with("x-") => {}
+            None if entry.key.starts_with("x-") => {
+                if support(keys, "x-skein").is_some() && closest_word(&entry.key, ["x-skein"]).is_some() {
+                    report.warn(at, &path, "is ignored: did you mean x-skein?");
+                }
+            }
             None if is_top_extension && support(EXTENSION, &entry.key).is_some() => {
                 report.error(at, &path, "not allowed at the top level: move it into a service");
             }

@@ -238,6 +238,12 @@ fn a_complete_file_has_only_the_expected_warnings() {
 }
 
 #[test]
+fn a_misspelled_extension_gets_a_warning() {
+    assert!(findings(&web("x-skien: { backup: false }")).contains("did you mean x-skein?"));
+    assert_eq!(findings(&web("x-shell: bash")), "");
+}
+
+#[test]
 fn stack_name_is_resolved_and_validated() {
     let text = "services: { web: { image: nginx } }";
     let named = format!("name: own\n{text}");

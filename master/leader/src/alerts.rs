@@ -57,6 +57,8 @@ struct Alerts {
     repeated: BTreeMap<GroupKey, Timestamp>,
     /// The next attempt of each group whose notification failed, and its number of failures.
     retries: BTreeMap<GroupKey, (Duration, u32)>,
+    /// The receivers that have sent `Retry-After`. It applies to all their groups.
+    quiet_until: BTreeMap<String, Duration>,
 }
 
 pub fn runner() -> Runner {
@@ -143,8 +145,10 @@ impl Alerts {
             tally.problem.take_if(|_| !waiting.contains(name));
             alerts.config().receivers.iter().any(|one| one.name == *name)
         });
+        self.quiet_until.retain(|_, until| elapsed < *until);
         notices.retain(|notice| {
             self.retries.get(&notice.group).is_none_or(|(at, _)| *at <= elapsed)
+                && !self.quiet_until.contains_key(&notice.receiver.name)
                 && self.in_flight.len() < MAX_IN_FLIGHT
                 && self.in_flight.insert(notice.group.clone())
         });
@@ -155,7 +159,12 @@ impl Alerts {
         (log, notices)
     }
 
-    fn record_result(&mut self, notice: &DueNotification, result: Result<(), String>, elapsed: Duration) {
+    fn record_result(
+        &mut self,
+        notice: &DueNotification,
+        result: Result<(), (String, Duration)>,
+        elapsed: Duration,
+    ) {
         let is_alertmanager = matches!(notice.receiver.kind, ReceiverKind::Alertmanager { .. });
         let entry = match &result {
             Ok(()) if notice.is_repeat && is_alertmanager => {
@@ -178,7 +187,10 @@ impl Alerts {
             tally.failed += 1;
             self.retries.insert(notice.group.clone(), (elapsed + RETRY.after(failures), failures));
         }
-        tally.problem = result.err();
+        tally.problem = result.err().map(|(problem, retry_after)| {
+            self.quiet_until.insert(notice.receiver.name.clone(), elapsed + retry_after);
+            problem
+        });
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a driver sends each event to the controller that requested the effect, unless the epoch has ended.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{ConfigId, NodeId, PoolId, Timestamp, cluster::ClusterConfig, pool::PoolSpec};
 use skein_master_metrics::alerting::{AlertFacts, DueNotification};
@@ -47,7 +47,8 @@ pub enum Event {
     Listed(PoolId, Timestamp, Result<Box<ProviderListing>, String>),
     Called(ProviderCall, NodeFailures),
     CallsFinished(PoolId),
-    Notified(Box<DueNotification>, Result<(), String>),
+    /// An error has the time for which the receiver wants no further request.
+    Notified(Box<DueNotification>, Result<(), (String, Duration)>),
     EntryPointMoved(EntryPointCall, Result<(), String>),
 }
 

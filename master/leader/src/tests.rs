@@ -129,9 +129,14 @@ fn a_notification_waits_for_its_log_entry_and_is_retried_until_it_is_delivered()
     drive(&mut runner, &mut cluster, (1_000, 60_000), |at, effect| {
         let Effect::Notify(notice) = effect else { return None };
         attempts.push(at);
-        Some(Event::Notified(notice, if attempts.len() < 3 { Err("refused".to_owned()) } else { Ok(()) }))
+        Some(Event::Notified(
+            notice,
+            [0, 0, 30]
+                .get(attempts.len() - 1)
+                .map_or(Ok(()), |wait| Err(("refused".to_owned(), Duration::from_secs(*wait)))),
+        ))
     });
-    assert_eq!(attempts, [1_000, 3_000, 7_000]);
+    assert_eq!(attempts, [1_000, 3_000, 7_000, 37_000]);
 }
 
 #[test]

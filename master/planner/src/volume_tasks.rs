@@ -132,7 +132,7 @@ impl VolumePlanner {
         }
         let mut next = match (&task.work, task.step) {
             (VolumeWork::Move(work), _) => self.continue_move(task, work)?,
-            (VolumeWork::Backup { service, slot, fresh_start }, _) => {
+            (VolumeWork::Backup { service, slot, fresh_start, .. }, _) => {
                 self.continue_backup(task, (*service, *slot), *fresh_start, &snapshots)
             }
             (VolumeWork::Restore(restore), _) => self.continue_restore(task, restore, &snapshots),

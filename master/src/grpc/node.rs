@@ -149,6 +149,12 @@ impl NodeService for Api {
 fn check_no_data(state: &ClusterState, node: &Node) -> Result<(), CallError> {
     let Some(obstacle) = view::removal_obstacle(state, node) else { return Ok(()) };
     let name = &node.description.name;
+    if state.volumes().mirrors().any(|one| one.record.primary == node.id && state.volumes().is_in_sync(one)) {
+        let message = format!(
+            "node {name} serves replicated volumes: run skein node retire {name}, which hands them over"
+        );
+        return Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into());
+    }
     // A backup is older than the data on a working disk.
     let remedy = match node.liveness {
         Liveness::Ready => format!("Run skein node retire {name} to move it first"),

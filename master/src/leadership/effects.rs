@@ -79,8 +79,8 @@ impl Effects {
             Effect::Notify(notice) => self.spawn(async move {
                 let result =
                     leader.alerts.notifier.send_notification(&notice, leader.sessions.store.now()).await;
-                let result = result.map_err(|error| with_causes(&error));
-                if let Err(failure) = &result {
+                let result = result.map_err(|error| (with_causes(&error), error.retry_after()));
+                if let Err((failure, _)) = &result {
                     leader.alerts.log_failure(&notice.receiver.name, failure);
                 }
                 Event::Notified(notice, result)

@@ -155,6 +155,7 @@ impl<'a> Session<'a> {
             .with(AgentCapability::ExtendedVolumeTasks, hello.extended_volume_tasks)
             .with(AgentCapability::VolumeMoves, hello.moves_volumes)
             .with(AgentCapability::ReplicatedVolumes, hello.replicates_volumes)
+            .with(AgentCapability::MissingPathRestores, hello.restores_missing_paths)
             .with(AgentCapability::StorageSurveys, hello.surveys_storage)
             .with(AgentCapability::MultiplexedLogs, hello.serves_logs);
         let mailbox = Arc::new(mailbox);

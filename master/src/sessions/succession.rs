@@ -75,6 +75,7 @@ mod tests {
             surveys_storage: true,
             moves_volumes: true,
             replicates_volumes: true,
+            restores_missing_paths: true,
             serves_logs: true,
             protocols: skein_proto::ProtocolRange::OURS,
             cluster_id: None,

@@ -22,8 +22,6 @@ use super::{Copies, LeaderVolumes, VolumeError};
 
 /// Shorter than the CLI's timeout for one attempt of a write.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The check of the requirements for replication starts a unit, loads modules and syncs a file.
-const SUPPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Each node responds on a connection of its own.
 const CONCURRENT_SURVEYS: usize = 256;
 const EXPIRY_INTERVAL: Duration = Duration::from_mins(10);
@@ -87,8 +85,7 @@ impl LeaderVolumes {
             let replication = request.checks_replication.then(|| result.replication.unwrap_or_else(old));
             Some(v1::NodeStorage { node_id, found: result.storage, unsupported, replication })
         };
-        let limit = if request.checks_replication { SUPPORT_TIMEOUT } else { SURVEY_TIMEOUT };
-        let queries = stream::iter(request.node_ids).map(|id| timeout(limit, query(id)));
+        let queries = stream::iter(request.node_ids).map(|id| timeout(SURVEY_TIMEOUT, query(id)));
         let responses: Vec<_> = queries.buffer_unordered(CONCURRENT_SURVEYS).collect().await;
         v1::SurveyStorageResponse { nodes: responses.into_iter().flatten().flatten().collect() }
     }

@@ -86,6 +86,12 @@ impl LeaderVolumes {
         if let VolumeWork::Move(work) = &task.work {
             return Box::pin(self.perform_move(task, work, on_progress)).await;
         }
+        let session = self.streams.sessions.of(task.node);
+        if task.step == TaskStep::Copying
+            && session.is_some_and(|one| !one.capabilities.supports(AgentCapability::MissingPathRestores))
+        {
+            return Ok(v1::VolumeTaskResult::default());
+        }
         if task.step != TaskStep::Opening {
             let (request, paths) = {
                 let planner = self.planner();
@@ -164,7 +170,8 @@ pub fn snapshot(backup: &v1::VolumeBackup) -> Snapshot {
     let v1::VolumeBackup { id, created_at, cluster_id, stack, service, slot, node, volumes, .. } =
         backup.clone();
     let created_at = created_at.and_then(|at| timestamp_from_wire("created_at", at).ok()).unwrap_or_default();
-    Snapshot { id, created_at, cluster: cluster_id, stack, service, slot, node, volumes }
+    let pause = backup.pause.and_then(|pause| pause.try_into().ok()).unwrap_or_default();
+    Snapshot { id, created_at, cluster: cluster_id, stack, service, slot, node, volumes, pause }
 }
 
 fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeError> {
@@ -193,8 +200,14 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
             })?;
             Task::Restore(v1::RestoreVolumes { load, instance_id, ..restore })
         }
-        (VolumeWork::Restore(work), _) => {
-            Task::Restore(v1::RestoreVolumes { targets: work.volumes, path: work.path, ..restore })
+        (VolumeWork::Restore(work), step) => {
+            let only_missing = step == TaskStep::Copying;
+            Task::Restore(v1::RestoreVolumes {
+                targets: work.volumes,
+                path: work.path,
+                only_missing,
+                ..restore
+            })
         }
         (VolumeWork::Extract { volumes, path, .. }, _) => {
             Task::Restore(v1::RestoreVolumes { targets: volumes, path, only_new: true, ..restore })
@@ -239,7 +252,14 @@ fn back_up(
         BackupMethod::Pause => Some(Consistency::Pause(v1::PauseContainer {})),
     };
     let instance = ready_instance(state, task, replica);
-    let volumes = state.volumes().backup_contents(service, replica.1, task.node);
+    let volumes = match task.work {
+        VolumeWork::Backup { omits_host_paths: true, .. } => {
+            state.volumes().saved_volumes(service, replica.1, task.node)
+        }
+        _ => state.volumes().backup_contents(service, replica.1, task.node),
+    };
+    let stage =
+        v1::StageVolumes { max_pause_seconds: state.settings().config.volume_backups.max_pause_seconds };
     let known = planner.expected_origins(task).map_err(VolumeError::Rejected)?;
     let origins = volumes.iter().filter_map(|name| Some(format!("{name}={}", known.get(name.as_str())?)));
     Ok(v1::BackUpVolumes {
@@ -248,8 +268,7 @@ fn back_up(
         service: service.spec.name.clone(),
         slot: number(replica.1),
         volumes,
-        consistency: consistency
-            .or(state.has_implicit_backups(service).then_some(Consistency::Stage(v1::StageVolumes {}))),
+        consistency: consistency.or(state.has_implicit_backups(service).then_some(Consistency::Stage(stage))),
         stack: task.stack.clone(),
         excludes: policy.exclude,
     })

@@ -199,6 +199,10 @@ capabilities! {
         DeviceLookup,
         /// A scaling decision records that replicas get no work.
         IdleReplicas,
+        /// The state records what the latest backup of a replica contains, and where it is.
+        BackupContents,
+        /// A missing path is restored while its replicas run.
+        MissingPathRestores,
     }
 }
 
@@ -250,6 +254,8 @@ pub enum AgentCapability {
     VolumeMoves,
     /// Its volume tasks use the mirror's copy of a replicated volume. An earlier agent would use the stale original.
     ReplicatedVolumes,
+    /// It restores a missing path while containers use the volume.
+    MissingPathRestores,
 }
 
 /// The capabilities that were released without a flag in `Hello`, and the releases 0.x that count as lacking them.

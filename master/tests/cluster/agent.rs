@@ -52,6 +52,7 @@ pub fn hello(number: u64) -> Hello {
         serves_logs: false,
         moves_volumes: false,
         replicates_volumes: false,
+        restores_missing_paths: false,
     }
 }
 

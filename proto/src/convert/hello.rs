@@ -38,12 +38,14 @@ pub struct Hello {
     pub serves_logs: bool,
     pub moves_volumes: bool,
     pub replicates_volumes: bool,
+    pub restores_missing_paths: bool,
 }
 
 mirror_checked! {
     Hello <=> v1::Hello {
         node_id, incarnation, term, instances, joins_parts, network, takes_token, runs_image_tasks,
         runs_volume_tasks, extended_volume_tasks, surveys_storage, serves_logs, moves_volumes, replicates_volumes,
+        restores_missing_paths,
     }
     to_wire(hello) {
         protocol: AGENT_PROTOCOL,

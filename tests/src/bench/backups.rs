@@ -1,10 +1,13 @@
 //! Measures the backups of `skein backup enable` for a PostgreSQL database that is in use: the pause, the CPU time and
 //! the growth of the repository.
 
+mod cold;
+
 use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
+pub use self::cold::measure as measure_cold;
 use super::{
     BenchSettings, process_usage,
     results::{BenchMeasurement, MeasurementUnit, ResultTable},

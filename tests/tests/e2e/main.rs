@@ -202,6 +202,7 @@ fn data_tests() -> Vec<MachineTest> {
         postgres::a_dependent_waits_until_the_database_has_initialized,
         backup_holders::backups_survive_full_disks_and_a_deleted_copy,
         survival::a_pause_ends_at_its_limit_and_when_the_agent_dies,
+        survival::a_second_disk_is_monitored_and_gets_a_file_back_without_a_stop,
         volumes::a_volume_is_restored_and_moves_to_another_node,
     ]
 }

@@ -107,9 +107,11 @@ pub async fn the_standby_takes_over_and_a_third_node_replaces_a_lost_one() -> Re
     ensure!(in_sync(third, LIMIT).await? == [second.name(), first.name()], "the roles have changed");
     ensure!(serving_node(&cluster).await? == second.name(), "the database is not on the primary");
 
+    fails(third, &format!("skein node rm {}", second.name()), "hands them over").await?;
     fails(third, &format!("skein node rm --force {}", second.name()), "skein node drain").await?;
     let since = Instant::now();
-    third.run(&format!("skein node drain --detach {}", second.name())).await?;
+    let said = third.run(&format!("skein node drain --detach {} 2>&1", second.name())).await?;
+    ensure!(!said.contains("stays down"), "{said}");
     time_until_writes(first, since, "handover").await?;
     ensure!(in_sync(third, LIMIT).await? == [first.name(), second.name()], "the volume was copied");
 
@@ -158,7 +160,14 @@ pub async fn a_volume_is_converted_grown_restored_and_converted_back() -> Result
     ensure!(format!("{error:#}").contains("drbd-utils is missing (install it)"), "{error:#}");
     home.run("rm /etc/storage-problem; ! test -e /var/lib/skein-storage/specs/*").await?;
 
-    up(REPLICATED).await?;
+    // The masters do not wait for so long.
+    let unit = "/etc/systemd/system/skein-storage-check@.service.d";
+    home.run(&format!(
+        "printf '[Service]\\nExecStartPre=/bin/sleep 6' >{unit}/slow.conf; systemctl daemon-reload"
+    ))
+    .await?;
+    home.write("compose.yaml", shop(REPLICATED))?;
+    shows(home, "skein stack deploy -c compose.yaml shop && echo deployed", "deployed").await?;
     shows(home, "skein events", "now replicated").await?;
     let [primary, standby, _] = roles(&cluster).await?;
     ensure!(primary.name() == serving_node(&cluster).await?, "the database is not on the primary");

@@ -10,7 +10,7 @@ use skein_tests::{
     wait,
 };
 
-use crate::install::over_ssh;
+use crate::{install::over_ssh, moves::shows};
 
 const LIMIT: Duration = Duration::from_mins(3);
 const SCHEMA: &str = "CREATE TABLE orders (id int PRIMARY KEY, amount int);
@@ -187,13 +187,15 @@ volumes:
 const STALL: &str = r"cp /opt/skein/skein-volumes real
     printf '#!/bin/sh\n%s/real | grep --line-buffered -v Copied\n' $PWD >stalled; chmod +x stalled
     mount --bind stalled /opt/skein/skein-volumes";
-const KILL_DURING_PAUSE: &str = "container=$(docker ps -q --no-trunc)
+/// Returns while the container is frozen.
+const BEGIN_PAUSE: &str = "container=$(docker ps -q --no-trunc)
     state=$(find /sys/fs/cgroup -path \"*$container*\" -name freezer.state -o -path \"*$container*\" -name cgroup.events)
     agent=$(systemctl show --value -p MainPID skein-agent)
     skein volume backup app_web >/dev/null 2>&1 &
-    until grep -qx -e FROZEN -e 'frozen 1' $state; do sleep 0.05; done
-    kill -KILL $agent
-    until systemctl is-failed skein-agent; do sleep 0.05; done";
+    is_frozen() { grep -qx -e FROZEN -e 'frozen 1' $state; }
+    until is_frozen; do sleep 0.05; done";
+const HANG: &str = "kill -STOP $agent; while is_frozen; do sleep 0.05; done; kill -CONT $agent; ! wait $!";
+const KILL: &str = "kill -KILL $agent; until systemctl is-failed skein-agent; do sleep 0.05; done";
 
 pub async fn a_pause_ends_at_its_limit_and_when_the_agent_dies() -> Result<()> {
     let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
@@ -206,11 +208,45 @@ pub async fn a_pause_ends_at_its_limit_and_when_the_agent_dies() -> Result<()> {
     let error = cluster.skein(&["volume", "backup", "app_web"]).await.err().context("it was saved")?;
     ensure!(error.to_string().contains("needs a pause of over 5s"), "{error}");
     node.run(responds).await?;
-    show(node, "skein volume ls 2>&1 | tee listed; grep -q '`dump` or `stop`' listed").await?;
+    show(node, "skein volume ls 2>&1 | tee listed; grep -q max_pause_seconds=10 listed").await?;
 
-    node.run(KILL_DURING_PAUSE).await?;
+    // The masters must not miss the agent for so long that they replace its containers.
+    cluster.skein(&["cluster", "config", "--set", "volume_backups.max_pause_seconds=1"]).await?;
+    node.run(&format!("{BEGIN_PAUSE}\n{HANG}")).await?;
+    node.run(responds).await?;
+    cluster.skein(&["cluster", "config", "--set", "volume_backups.max_pause_seconds=30"]).await?;
+    node.run(&format!("{BEGIN_PAUSE}\n{KILL}")).await?;
     node.run(responds).await?;
     cluster.check_untouched(&before).await?;
+    cluster.machines.passed();
+    Ok(())
+}
+
+const ON_SECOND_DISK: &str = "name: app
+services:
+  web: { image: 'box:1', command: sleep 1d, stop_signal: SIGKILL, volumes: ['/srv/disk/photos:/photos'] }
+";
+
+pub async fn a_second_disk_is_monitored_and_gets_a_file_back_without_a_stop() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    let node = cluster.node("n1")?;
+    node.import_busybox().await?;
+    node.write("compose.yaml", ON_SECOND_DISK)?;
+    node.run("mkdir /srv/disk; mount -t tmpfs -o size=8m tmpfs /srv/disk; skein compose up -d").await?;
+    let before = cluster.containers().await?;
+    node.run("cd /srv/disk/photos; echo old >cat; skein backup enable; rm cat; echo new >dog").await?;
+    node.run("skein volume restore app_web.1 --path cat").await?;
+    ensure!(node.run("cat /srv/disk/photos/*").await? == "old\nnew\n", "a photo is missing");
+    cluster.check_untouched(&before).await?;
+    // A process that keeps the deleted file would never see the restored one.
+    node.run("docker exec -d $(docker ps -q) sh -c 'exec 3>>/photos/cat; rm /photos/cat; sleep 1d'").await?;
+    shows(node, "test -e /srv/disk/photos/cat || echo deleted", "deleted").await?;
+    node.run("skein volume restore app_web.1 --path cat; grep old /srv/disk/photos/cat").await?;
+    ensure!(cluster.check_untouched(&before).await.is_err(), "the container was not restarted");
+    cluster.ready("app_web", 1, LIMIT).await?;
+
+    node.run("! dd if=/dev/zero of=/srv/disk/photos/video").await?;
+    shows(node, "skein alert ls", "NodeDiskFull").await?;
     cluster.machines.passed();
     Ok(())
 }

@@ -3,13 +3,14 @@
 //! `docker pause` marks a container as unhealthy until its next check, which makes proxies and monitors react, and only
 //! a responsive Docker can end it.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time;
 
 use super::{
-    super::RuntimeError, connection::EngineConnection, starting_execs::wait_for_starting_execs, usage::cgroup,
+    super::RuntimeError, connection::EngineConnection, starting_execs::wait_for_starting_execs,
+    usage::cgroup::Freezer,
 };
 
 const POLL: Duration = Duration::from_millis(5);
@@ -37,10 +38,11 @@ impl FrozenContainers {
         self.0.lock().insert(container.to_owned(), false);
         wait_for_starting_execs(connection, container).await.map_err(|error| error.on_change(container))?;
         let failed = |error| RuntimeError::Failed(format!("the cgroup of {container:.12}: {error}"));
+        let freezer = Freezer::of(container).map_err(failed)?;
         // With cgroup v1, the request has to be repeated until every process has stopped.
-        while !cgroup::is_frozen(container).map_err(failed)? {
+        while !freezer.is_frozen().map_err(failed)? {
             self.0.lock().insert(container.to_owned(), true);
-            cgroup::set_frozen(container, true).map_err(failed)?;
+            freezer.set_frozen(true).map_err(failed)?;
             time::sleep(POLL).await;
         }
         Ok(())
@@ -54,8 +56,13 @@ impl FrozenContainers {
     }
 }
 
+/// The file and the text with which another process can thaw the container.
+pub(crate) fn thaw_request(container: &str) -> Option<(PathBuf, String)> {
+    Some(Freezer::of(container).ok()?.request(false))
+}
+
 pub(crate) fn thaw(container: &str) {
-    if let Err(error) = cgroup::set_frozen(container, false)
+    if let Err(error) = Freezer::of(container).and_then(|freezer| freezer.set_frozen(false))
         && error.kind() != io::ErrorKind::NotFound
     {
         tracing::error!(container, %error, "this container remains frozen; restart it");

@@ -21,7 +21,7 @@ use super::{
     connection::EngineConnection,
     freezer::FrozenContainers,
     starting_execs::{has_starting_exec, wait_for_starting_execs},
-    usage::cgroup,
+    usage::cgroup::Freezer,
 };
 
 const FOR_BACKUP: &str = "the container is paused for a backup: retry when it has finished";
@@ -67,7 +67,7 @@ impl PausedContainerIds {
         let id = container.id.as_deref().unwrap_or_default();
         container.state.as_ref().is_some_and(|state| state.paused == Some(true))
             && self.ids.lock().get(id) != Some(&true)
-            && cgroup::is_frozen(id).unwrap_or(true)
+            && Freezer::of(id).and_then(|freezer| freezer.is_frozen()).unwrap_or(true)
     }
 
     pub(super) async fn set_for_user(
@@ -186,7 +186,7 @@ async fn resume(connection: &EngineConnection, container: &str) -> Result<(), Ca
 
 async fn set_frozen(container: &str, is_frozen: bool) {
     let id = container.to_owned();
-    if let Ok(Err(error)) = task::spawn_blocking(move || cgroup::set_frozen(&id, is_frozen)).await {
+    if let Ok(Err(error)) = task::spawn_blocking(move || Freezer::of(&id)?.set_frozen(is_frozen)).await {
         let error = &error as &dyn std::error::Error;
         tracing::warn!(container, error, "failed to write to the container's cgroup freezer");
     }

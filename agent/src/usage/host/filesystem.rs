@@ -1,4 +1,4 @@
-//! The usage of the file systems that hold the agent's and the engine's data, and of the root file system.
+//! The usage of the file systems that hold given directories.
 //!
 //! Invariant: no other file system is queried. 50 containers mean 100 mounts, any of which may hang. sysinfo is not
 //! used because it queries every mount that it lists, and reports neither inodes nor reserved space.
@@ -15,6 +15,7 @@ use rustix::fs::{major, minor, stat, statvfs};
 pub struct FileSystemMount {
     /// The directory for which this file system was looked up.
     pub folder: PathBuf,
+    pub number: u64,
     pub device: String,
     pub kind: String,
     pub point: String,
@@ -35,17 +36,17 @@ pub struct FileSystem {
 /// Returns the file systems of these directories, in order and without duplicates. A missing directory is skipped.
 pub fn mounts(folders: &[&Path]) -> Vec<FileSystemMount> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let mut found: Vec<(u64, FileSystemMount)> = Vec::new();
+    let mut found: Vec<FileSystemMount> = Vec::new();
     for folder in folders {
         let Ok(status) = stat(*folder) else { continue };
-        if found.iter().all(|(device, _)| *device != status.st_dev) {
+        if found.iter().all(|mount| mount.number != status.st_dev) {
             let number = format!("{}:{}", major(status.st_dev), minor(status.st_dev));
             let (point, kind, device) = mount(&table, &number).unwrap_or_default();
             let folder = folder.to_path_buf();
-            found.push((status.st_dev, FileSystemMount { folder, device, kind, point }));
+            found.push(FileSystemMount { folder, number: status.st_dev, device, kind, point });
         }
     }
-    found.into_iter().map(|(_, mount)| mount).collect()
+    found
 }
 
 /// Returns the first mount point, the file system type and the device for a device number.
@@ -61,6 +62,11 @@ fn mount(table: &str, number: &str) -> Option<(String, String, String)> {
 }
 
 impl FileSystemMount {
+    /// Whether it still holds the directory.
+    pub fn is_current(&self) -> bool {
+        stat(&self.folder).is_ok_and(|status| status.st_dev == self.number)
+    }
+
     /// Returns `None` if the file system cannot be queried.
     pub fn measure(&self) -> Option<FileSystem> {
         let found = statvfs(&self.folder).ok()?;

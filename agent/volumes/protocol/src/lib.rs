@@ -11,7 +11,7 @@
 
 pub mod relay;
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -27,11 +27,17 @@ pub const INHERITED_ENVIRONMENT: [&str; 8] = [
     "SSL_CERT_DIR",
 ];
 
-/// The longest pause for a staged backup.
-pub const PAUSE_LIMIT: Duration = Duration::from_secs(5);
 /// What to do about data that cannot be staged. A policy without a schedule would take no backups.
-pub const STAGING_REMEDY: &str = "give the service its own x-skein.backup with a `schedule`, and for a database also `dump` or `stop`; to \
-     omit a host path, add io.skein.backup-omit=TARGET to deploy.labels";
+pub const STAGING_REMEDY: &str = "give the service its own policy, such as x-skein: { backup: { schedule: '@daily', dump: \
+     COMMAND, load: COMMAND } } or { schedule: '@daily', stop: true }; to omit a host path, add \
+     io.skein.backup-omit=TARGET to deploy.labels";
+
+/// What to do about data that needs more than this pause.
+#[must_use]
+pub fn pause_remedy(limit: Duration) -> String {
+    let longer = (2 * limit.as_secs()).min(300);
+    format!("run skein cluster config --set volume_backups.max_pause_seconds={longer}, or {STAGING_REMEDY}")
+}
 
 /// The first message to the process.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +122,9 @@ pub enum RepositoryOperation {
     /// Writes the `Data` of `Send` into directories that do not exist yet. [`FromProcess::Copied`] reports that only
     /// the last pass remains.
     Receive { volumes: Vec<VolumeDirectory> },
+    /// Writes each text to its cgroup file after this time, or when the agent exits. The agent kills the process if it
+    /// has thawed the containers itself.
+    Thaw { after: Duration, files: Vec<(PathBuf, String)> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -128,6 +137,12 @@ pub struct BackupOptions {
     /// Unless this is empty, changed files are copied to one of these directories before [`FromProcess::Opened`], and
     /// [`FromProcess::Copied`] follows as soon as that copy has been refreshed.
     pub staging: Vec<PathBuf>,
+    /// The longest pause for that refresh.
+    pub pause_limit: Duration,
+    /// The last pause for these volumes ended at its limit, so the next one needs evidence that it will not.
+    pub has_overrun: bool,
+    /// For each volume with files that Git tracks, a file that lists them. It is saved at the root of the volume.
+    pub source_records: BTreeMap<String, PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

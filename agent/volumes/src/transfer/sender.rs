@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     fs::{self, File},
-    io::{self, BufWriter, ErrorKind, Read as _, Write},
+    io::{self, BufWriter, ErrorKind, Write},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
@@ -16,6 +16,7 @@ use skein_volumes_protocol::VolumeDirectory;
 
 use super::{BLOCK, Record, StreamPath, at};
 use crate::{
+    block_hashes::BlockHashes,
     file_metadata::describe,
     pipe::{AgentDataWriter, AgentSignals},
     problems::BackupErrors,
@@ -30,9 +31,6 @@ const MESSAGE: usize = 256 << 10;
 /// Another pass is not worthwhile after one that has sent less.
 const CAUGHT_UP_BYTES: u64 = 8 << 20;
 
-/// 128 bits of BLAKE3. A weaker hash would let a user of the application craft a change that is not copied.
-type BlockHash = u128;
-
 #[derive(Debug)]
 struct SentEntry {
     version: (u64, i64, i64),
@@ -40,8 +38,7 @@ struct SentEntry {
     is_settled: bool,
     kind: EntryKind,
     size: u64,
-    /// Blocks are missing at the end if the file shrank while it was read.
-    blocks: Vec<BlockHash>,
+    blocks: BlockHashes<BLOCK>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -214,37 +211,29 @@ impl<W: Write> VolumeSender<W> {
             _ => Record::Entry(StreamPath::new(name), Box::new(node)),
         };
         record.write(&mut self.stream)?;
-        let blocks = file.map(|file| self.send_blocks(file, found.len(), kept.first())).transpose()?;
+        let blocks =
+            file.map(|file| self.send_blocks(&file, found.len(), kept.into_iter().next())).transpose()?;
         self.progress.add_file();
         let (version, size, blocks) = (version(found), found.len(), blocks.unwrap_or_default());
         Ok(Some(SentEntry { version, is_settled: false, kind, size, blocks }))
     }
 
-    fn send_blocks(&mut self, file: File, size: u64, old: Option<&SentEntry>) -> io::Result<Vec<BlockHash>> {
-        let (known, known_size) = old.map_or((&[][..], 0), |old| (&old.blocks, old.size));
-        let (mut rest, mut blocks, mut offset) = (file.take(size), Vec::new(), 0);
-        let mut buffer = Vec::with_capacity(usize::try_from(size).unwrap_or(MESSAGE).min(MESSAGE));
-        loop {
-            buffer.clear();
-            (&mut rest).take(MESSAGE as u64).read_to_end(&mut buffer)?;
-            for block in buffer.chunks(BLOCK) {
-                let mut hash = [0; size_of::<BlockHash>()];
-                blake3::Hasher::new().update(block).finalize_xof().fill(&mut hash);
-                let hash = BlockHash::from_le_bytes(hash);
-                // The receiver extends a file with a hole.
-                let is_hole = offset >= known_size && block == &[0; BLOCK][..block.len()];
-                if !is_hole && known.get(blocks.len()) != Some(&hash) {
-                    Record::Block { offset, length: block.len() }.write(&mut self.stream)?;
-                    self.stream.write_all(block)?;
-                    self.sent_bytes += block.len() as u64;
-                }
-                blocks.push(hash);
-                offset += block.len() as u64;
-            }
-            self.progress.add_bytes(buffer.len() as u64);
-            if buffer.len() < MESSAGE {
-                return Ok(blocks);
-            }
+    fn send_blocks(
+        &mut self,
+        file: &File,
+        size: u64,
+        old: Option<SentEntry>,
+    ) -> io::Result<BlockHashes<BLOCK>> {
+        let (mut blocks, known_size) = old.map(|old| (old.blocks, old.size)).unwrap_or_default();
+        if size < known_size {
+            blocks.truncate(size);
         }
+        let send = |offset, block: &[u8]| {
+            self.sent_bytes += block.len() as u64;
+            Record::Block { offset, length: block.len() }.write(&mut self.stream)?;
+            self.stream.write_all(block)
+        };
+        blocks.update(file, size, send, |bytes| self.progress.add_bytes(bytes))?;
+        Ok(blocks)
     }
 }

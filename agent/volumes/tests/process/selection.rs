@@ -95,7 +95,12 @@ fn a_staged_backup_has_the_files_as_they_were_during_the_pause() {
     let data = site.path("data");
     fill(&data);
     fs::remove_file(data.join("sparse")).unwrap();
-    let options = BackupOptions { waits_for_start: true, staging: vec![site.path("")], excludes: Vec::new() };
+    let options = BackupOptions {
+        waits_for_start: true,
+        staging: vec![site.path("")],
+        pause_limit: std::time::Duration::from_mins(1),
+        ..BackupOptions::default()
+    };
     let mut process = site.start(RepositoryOperation::BackUp {
         replica: replica(),
         volumes: vec![site.volume("data")],

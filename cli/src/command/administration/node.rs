@@ -345,7 +345,8 @@ async fn remove(app: &App, node: &str, force: bool) -> Result<(), Failure> {
 
 /// The drain itself reports a node that cannot be read.
 async fn warn_of_data_left_behind(app: &App, node: &str) {
-    let all = app.api.node(node).await.map(|node| node.data).unwrap_or_default();
+    let Node { data: mut all, local_volumes, .. } = app.api.node(node).await.unwrap_or_default();
+    all.retain(|data| !local_volumes.iter().any(|one| one.name == data.source && !one.handover.is_empty()));
     let bound = all.iter().filter(|data| (data.need(), data.kind()) == (DataNeed::InUse, DataKind::Volume));
     for replica in BTreeSet::from_iter(bound.map(|data| &data.owner)) {
         app.terminal.print_stderr(&format!(

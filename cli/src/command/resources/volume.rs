@@ -202,6 +202,10 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
         VolumeSubcommand::Promote(PromoteArgs { name, accept_data_loss }) => {
             let node =
                 app.api.promote_volume(PromoteVolumeRequest { name: name.clone(), accept_data_loss }).await?;
+            app.terminal.note(
+                "If this copy was outdated, its backups wait until you choose: keep it with skein volume backup REPLICA \
+                 --fresh-start, or restore a newer backup from skein volume backups.",
+            );
             app.report(&format!("{name} continues on {node}\n"))
         }
         VolumeSubcommand::Backup(args) => back_up(app, &args.target, args.fresh_start).await,

@@ -103,10 +103,17 @@ fn write_backups(
     }
     let is_suspended = state.settings().may_share_backups
         || slots.iter().zip(&known).any(|(slot, one)| match one.last {
-            Some(_) => !state.volumes().missing_from_backups(service, *slot).is_empty(),
+            Some(_) => {
+                one.latest().is_some_and(|last| last.omits_host_paths)
+                    || !state.volumes().missing_from_backups(service, *slot).is_empty()
+            }
             None => one.failure.is_some(),
         });
     samples.put_bool("skein_service_backup_suspended", labels, is_suspended);
+    if let Some(pause) = known.iter().filter_map(|one| Some(one.latest()?.pause)).max() {
+        let limit = state.settings().config.volume_backups.max_pause_seconds();
+        samples.put("skein_service_backup_pause_ratio", labels, pause.as_secs_f64() / f64::from(limit));
+    }
     let seconds = |at: Timestamp| at.unix_ms() / 1_000;
     let last = known.iter().map(|one| one.last).min().flatten();
     samples.known("skein_service_backup_last_success_timestamp_seconds", labels, last.map(seconds));

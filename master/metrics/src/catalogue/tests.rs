@@ -40,8 +40,8 @@ use skein_master_state::{
             MirrorCommand, MirrorDefinition, MirrorPhase, MirroredVolume,
             protocol::{Attachment, CopyStatus, Progress},
         },
-        volume_backups::{VolumeChange, VolumeCommand},
-        volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
+        volume_backups::{SavedBackup, VolumeChange, VolumeCommand},
+        volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
     },
 };
 
@@ -78,6 +78,14 @@ fn busy() -> (Cluster, InstanceCounters) {
         let change = VolumeChange::BackedUp { at: Timestamp::from_unix_ms(at) };
         let (service, slot) = (web, Slot::Number(slot));
         cluster.accept(CommandKind::Volumes(VolumeCommand { service, slot, change }));
+        let backup = SavedBackup {
+            at: Timestamp::from_unix_ms(at),
+            pause: Duration::from_secs(4),
+            ..SavedBackup::default()
+        };
+        let (sequence, effects) =
+            (cluster.state.volume_tasks().sequence, vec![VolumeEffect::Saved { service, slot, backup }]);
+        cluster.accept(CommandKind::VolumeTask(VolumeUpdate { sequence, task: None, effects }));
     }
     fail_verification(&mut cluster);
     cluster.create(testing::global("sidecar"));
@@ -398,6 +406,7 @@ fn metric_values_are_correct() {
         ("skein_service_volume_frozen", vec![0.0]),
         ("skein_service_volume_sync_ratio", vec![0.25]),
         ("skein_service_volume_used_ratio", vec![0.5]),
+        ("skein_service_backup_pause_ratio", vec![0.8]),
         ("skein_pool_start_seconds", vec![1.5]),
         ("skein_clock_set_seconds", vec![7.0]),
         ("skein_master_backup_last_success_timestamp_seconds", vec![1_000.0]),
@@ -445,5 +454,10 @@ fn fail_verification(cluster: &mut testing::Cluster) {
         deadline: cluster.now,
         problem: "a pack is missing".to_owned(),
     };
-    cluster.accept(CommandKind::VolumeTask(VolumeUpdate { task: Some(task.into()), ..Default::default() }));
+    let sequence = cluster.state.volume_tasks().sequence;
+    cluster.accept(CommandKind::VolumeTask(VolumeUpdate {
+        sequence,
+        task: Some(task.into()),
+        effects: Vec::new(),
+    }));
 }

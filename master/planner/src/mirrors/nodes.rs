@@ -30,8 +30,10 @@ impl Requirements<'_> {
     /// Checks that the node meets the engine's requirements, and can allocate this much more.
     pub(super) fn check_disk(self, node: NodeId, more_mib: u64) -> Result<(), String> {
         let name = self.state.node_name(node);
-        let Support { problem, free_mib } =
-            self.survey.get(&node).ok_or_else(|| format!("{name} does not respond"))?;
+        let Support { problem, free_mib } = self
+            .survey
+            .get(&node)
+            .ok_or_else(|| format!("{name} has not finished its check in time (retry)"))?;
         if !problem.is_empty() {
             return Err(format!("on {name}, {problem}"));
         }

@@ -134,14 +134,25 @@ fn of_replica(
         || volumes.saved_host_paths(service).iter().any(|path| path.contains(&data.source));
     let is_scheduled = is_saved && volumes.implicit_replicas(service).contains(&(slot, node));
     let scheduled_replicas = Vec::from_iter(is_scheduled.then(|| replica.clone()));
-    let last_backup = known.last.filter(|_| is_saved && volumes.data_node(service.id, slot) == Some(node));
     let config = &state.settings().config.volume_backups;
+    let path = volumes.saved_host_paths(service).into_iter().find(|path| path.contains(&data.source));
+    let name = path.map_or_else(|| data.source.clone(), |path| path.name);
+    let last_backup = match known.latest() {
+        Some(last) if last.location != config.location => None,
+        Some(last) if !last.volumes.is_empty() && !last.volumes.contains(&name) => {
+            last.complete_at.filter(|_| last.omits_host_paths && data.kind == DataKind::BindMount)
+        }
+        _ => known.last,
+    };
+    let last_backup = last_backup.filter(|_| is_saved && volumes.data_node(service.id, slot) == Some(node));
+    // A backup that omits the host paths counts as failed, but protects the volumes.
+    let is_spared = known.latest().is_some_and(|last| last.omits_host_paths && last.volumes.contains(&name));
     let is_omitted =
         spec.data_mounts().any(|one| one.source == data.source && spec.omits_from_backups(&one.target));
     // The schedule includes a restored replica only once it has started on its new node.
     let is_just_restored =
         last_backup.is_some() && volumes.data_records(service, slot).iter().all(|one| one.node != node);
-    let gap = match (policy, known.failure) {
+    let gap = match (policy, known.failure.filter(|_| !is_spared)) {
         _ if is_omitted && !is_saved => Some(BackupGap::OptedOut),
         (None, _) if !spec.accepts_implicit_backups() => Some(BackupGap::OptedOut),
         (None, _) if config.active_schedule().is_none() => Some(BackupGap::Disabled),

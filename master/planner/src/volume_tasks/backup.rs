@@ -3,17 +3,21 @@
 //! Invariant: nothing is stopped before the repository has been opened. Data that is incomplete, or that does not
 //! descend from the existing backups, is not saved without a user's confirmation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use skein_common::{
-    NodeId,
+    NodeId, Timestamp,
     instance::{Instance, InstanceCause},
     service::{BackupMethod, ServiceSpec},
 };
 use skein_master_state::{
+    Capability,
     state::DataKind,
     storage::{
-        volume_backups::{StopCause, VolumeChange},
+        volume_backups::{SavedBackup, StopCause, VolumeChange},
         volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeWork},
     },
 };
@@ -25,6 +29,13 @@ use super::{
     coverage::incompleteness,
     shortened,
 };
+
+/// Each attempt to save a host path may fill the repository. If that has never succeeded, or not for long, it is
+/// therefore tried only this often.
+const COMPLETE_ATTEMPT_EVERY: Duration = Duration::from_hours(6);
+const LASTING_OMISSION: Duration = Duration::from_hours(24);
+const HOST_PATHS_OMITTED: &str = "the volumes were saved, but not the host paths (to exclude one, add \
+    io.skein.backup-omit=TARGET to deploy.labels): ";
 
 impl VolumePlanner {
     pub(super) fn start_backup(&self, task: &VolumeTask, (service, slot): ReplicaKey) -> Transition {
@@ -51,7 +62,7 @@ impl VolumePlanner {
         snapshots: &[Snapshot],
     ) -> Transition {
         if task.step == TaskStep::Saving {
-            return self.finish_backup(task, replica);
+            return self.finish_backup(task, replica, snapshots.first());
         }
         if let Some(reason) = unrestored(&self.state, replica, snapshots).filter(|_| !fresh_start) {
             return self.fail(task, &reason);
@@ -117,7 +128,7 @@ impl VolumePlanner {
     pub fn expected_origins(&self, task: &VolumeTask) -> Result<BTreeMap<&str, &str>, String> {
         let (state, name) = (&*self.state, &task.target);
         let records = match task.work {
-            VolumeWork::Backup { service, slot, fresh_start: false } if task.step > TaskStep::Opening => {
+            VolumeWork::Backup { service, slot, fresh_start: false, .. } if task.step > TaskStep::Opening => {
                 state
                     .service(service)
                     .map(|service| state.volumes().data_records(service, slot))
@@ -136,10 +147,48 @@ impl VolumePlanner {
         Ok(records.filter_map(|one| Some((one.source.as_str(), one.origin.as_deref()?))).collect())
     }
 
+    /// Whether a scheduled backup saves only the volumes, so that a host path that is too large, too busy or missing does
+    /// not leave them unprotected. One failure may have any other cause.
+    pub(super) fn should_omit_host_paths(&self, (id, slot): ReplicaKey, node: NodeId) -> bool {
+        let (volumes, known) = (self.state.volumes(), self.state.volumes().backups_of(id, slot));
+        let has_both = self.state.service(id).is_some_and(|one| {
+            !volumes.saved_host_paths(one).is_empty() && !volumes.saved_volumes(one, slot, node).is_empty()
+        });
+        let period = |at: Timestamp| u128::from(at.unix_ms()) / COMPLETE_ATTEMPT_EVERY.as_millis();
+        let is_recent = known.latest().is_some_and(|last| {
+            last.omits_host_paths
+                && period(last.at) == period(self.now)
+                && last.complete_at.is_none_or(|at| self.now.since(at) > LASTING_OMISSION)
+        });
+        has_both
+            && self.state.supports(Capability::BackupContents)
+            && known.failure.is_some_and(|failure| is_recent || failure.count > 1)
+    }
+
     /// An incomplete backup is still the latest one, so it is not retried before the next scheduled time.
-    fn finish_backup(&self, task: &VolumeTask, replica: ReplicaKey) -> Transition {
-        let mut effects = self.end_backup(task, replica, VolumeChange::BackedUp { at: task.created_at });
-        let Some(problem) = incompleteness(&self.state, replica).as_deref().map(shortened) else {
+    fn finish_backup(&self, task: &VolumeTask, replica: ReplicaKey, saved: Option<&Snapshot>) -> Transition {
+        let (at, (service, slot)) = (task.created_at, replica);
+        let mut effects = self.end_backup(task, replica, VolumeChange::BackedUp { at });
+        let known = self.state.volumes().backups_of(service, slot);
+        let omits_host_paths = matches!(task.work, VolumeWork::Backup { omits_host_paths: true, .. });
+        if let Some(saved) = saved.filter(|_| self.state.supports(Capability::BackupContents)) {
+            let earlier = known.latest().map_or(known.last, |last| last.complete_at);
+            let backup = SavedBackup {
+                at,
+                location: self.state.settings().config.volume_backups.location.clone(),
+                volumes: saved.volumes.clone(),
+                pause: saved.pause,
+                omits_host_paths,
+                complete_at: if omits_host_paths { earlier } else { Some(saved.created_at) },
+            };
+            effects.push(VolumeEffect::Saved { service, slot, backup });
+        }
+        let omission = known.failure.filter(|_| omits_host_paths).map(|failure| {
+            format!("{HOST_PATHS_OMITTED}{}", failure.reason.trim_start_matches(HOST_PATHS_OMITTED))
+        });
+        let Some(problem) =
+            omission.or_else(|| incompleteness(&self.state, replica)).as_deref().map(shortened)
+        else {
             return self.enter(task, TaskStep::Succeeded, effects);
         };
         effects.push(change(replica, VolumeChange::BackupFailed { reason: problem.clone() }));

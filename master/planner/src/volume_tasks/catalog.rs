@@ -1,5 +1,7 @@
 //! The backups in the repository: whose they are, which one to restore, and which ones new volumes must not supersede.
 
+use std::time::Duration;
+
 use skein_common::{Timestamp, instance::Slot};
 use skein_master_state::{ClusterState, storage::volume_tasks::BackupSource};
 
@@ -19,6 +21,8 @@ pub struct Snapshot {
     pub node: String,
     /// Empty if the backup is the output of a command.
     pub volumes: Vec<String>,
+    /// Known only for a backup that has just been saved.
+    pub pause: Duration,
 }
 
 impl Snapshot {

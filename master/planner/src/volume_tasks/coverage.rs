@@ -125,6 +125,22 @@ pub(super) fn check_move(
     if let Some(node) = awaiting.filter(|node| *node != task.node).map(|node| state.node_name(node)) {
         return Err(format!("a volume that {name} shares has been restored on {node}: add --to {node}"));
     }
+    let (known, created_at) = (
+        state.volumes().backups_of(restore.service, restore.slot),
+        restore.backup.as_ref().and_then(|backup| backup.created_at),
+    );
+    let paths = service.map(|one| state.volumes().saved_host_paths(one)).unwrap_or_default();
+    let complete = known.latest().and_then(|last| last.complete_at.filter(|_| last.omits_host_paths));
+    if let Some(at) = complete.filter(|at| Some(*at) < created_at)
+        && let Some(missing) = paths.iter().find(|path| !restore.volumes.contains(&path.name))
+    {
+        return Err(format!(
+            "this backup lacks {}, which an earlier one has: first run skein volume restore {name} --at {at} --to {}, \
+             and then restore again for the newer volumes",
+            missing.path.display(),
+            state.node_name(task.node)
+        ));
+    }
     if restore.backup.as_ref().is_none_or(|backup| !backup.volumes.is_empty()) {
         return Ok(());
     }
@@ -275,7 +291,15 @@ pub fn omissions(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> V
     let excluded =
         excluded.map(|list| format!("backups exclude {list}, so the restored volumes lack those files"));
     let unsaved = unsaved_data(state, (restore.service, restore.slot));
-    missing.into_iter().map(describe).chain(unsaved).chain(excluded).collect()
+    let known = state.volumes().backups_of(service.id, restore.slot);
+    let is_saved_earlier =
+        known.latest().is_some_and(|last| last.omits_host_paths && last.complete_at.is_some());
+    let paths = state.volumes().saved_host_paths(service).into_iter();
+    let older = paths.filter(|path| is_saved_earlier && !restore.volumes.contains(&path.name)).map(|path| {
+        let (shown, volume) = (path.path.display(), &path.name);
+        format!("{shown} was not restored: only earlier backups have it; run skein volume restore {name} --volume {volume}")
+    });
+    missing.into_iter().map(describe).chain(older).chain(unsaved).chain(excluded).collect()
 }
 
 impl VolumePlanner {

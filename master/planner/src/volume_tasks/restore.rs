@@ -5,8 +5,8 @@
 
 use skein_common::{NodeId, instance::Slot, service::BackupMethod};
 use skein_master_state::{
-    ClusterState,
-    state::Service,
+    Capability, ClusterState,
+    state::{Service, volumes::HostPath},
     storage::{
         volume_backups::{StopCause, VolumeChange},
         volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
@@ -24,7 +24,7 @@ use super::{
 use crate::data_placement::keeps_replicas_together;
 
 /// The replica's volumes that receive the volumes of a backup: by name, else by name without the stack's prefix, else
-/// the only one.
+/// the one at the same path in the container. If that path is unknown, the only volume receives the only one.
 ///
 /// # Errors
 /// Names a volume that has no counterpart.
@@ -49,9 +49,23 @@ pub fn target_volumes(
             .find(|one| *one == name)
             .or_else(|| own.iter().find(|one| Some(*one) == renamed.as_ref()));
         let only = own.first().filter(|_| own.len() == 1 && backup.volumes.len() == 1);
-        named.or(only).cloned().ok_or_else(|| {
+        let earlier = service.kept.iter().rev().filter_map(|generation| state.spec(service.id, *generation));
+        let mut mounts =
+            earlier.filter(|_| backup.service == service.spec.name).flat_map(|spec| spec.data_mounts());
+        let origin = mounts.find(|one| {
+            one.source == *name || HostPath::new(&backup.stack, one.source.as_ref()).name == *name
+        });
+        let successor = origin.map_or(only, |origin| {
+            let mut pairs = own.iter().zip(service.spec.local_volumes());
+            pairs
+                .find(|(_, mount)| mount.target == origin.target)
+                .map(|(name, _)| name)
+                .filter(|name| !backup.volumes.contains(name))
+        });
+        named.or(successor).cloned().ok_or_else(|| {
             format!(
-                "{} does not mount the backup's volume {name}: select a volume with --volume",
+                "{} does not mount the backup's volume {name}: select another with --volume, or restore this one with \
+                 --volume {name} --into VOLUME",
                 service.spec.name
             )
         })
@@ -256,6 +270,9 @@ impl VolumePlanner {
         };
         let (step, mut effects) = match task.step {
             TaskStep::Queued => return self.start_restore(task, restore, backup),
+            // The agent has restored nothing, because the path exists.
+            TaskStep::Copying if snapshots.is_empty() => return self.start_restore(task, restore, backup),
+            TaskStep::Copying => return self.enter(task, TaskStep::Succeeded, Vec::new()),
             TaskStep::Opening => return self.enter(task, TaskStep::Queued, Vec::new()),
             TaskStep::Stopping if backup.volumes.is_empty() => {
                 (TaskStep::Starting, self.release(task, restore))
@@ -307,6 +324,17 @@ impl VolumePlanner {
             && self.state.volumes().stopped_for(service, slot).is_none()
         {
             return self.enter(task, TaskStep::Loading, Vec::new());
+        }
+        let is_held = self
+            .replicas_of(task)
+            .into_iter()
+            .any(|(id, slot)| self.state.volumes().stopped_for(id, slot).is_some());
+        if task.step == TaskStep::Queued
+            && !restore.path.is_empty()
+            && !is_held
+            && self.state.supports(Capability::MissingPathRestores)
+        {
+            return self.enter(task, TaskStep::Copying, Vec::new());
         }
         let stop = |replica| {
             let volumes =

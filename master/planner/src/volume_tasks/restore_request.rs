@@ -81,7 +81,11 @@ impl RestoreRequest<'_> {
             "" => one.is_local(state),
             cluster => one.cluster == cluster,
         });
-        let Some(whole) = choose(of_cluster.clone(), self.backup_id, self.at) else {
+        // The latest backup may lack a host path.
+        let has_volume = |one: &&Snapshot| one.volumes.iter().any(|name| name == self.volume);
+        let with_volume = choose(of_cluster.clone().filter(has_volume), self.backup_id, self.at)
+            .filter(|one| is_host_path_name(&one.stack, self.volume) && self.backup_id.is_empty());
+        let Some(whole) = with_volume.or_else(|| choose(of_cluster.clone(), self.backup_id, self.at)) else {
             return Err(
                 match choose(backups.iter().filter(|one| !one.is_local(state)), self.backup_id, self.at) {
                     Some(other) => RestoreError::OtherCluster { name, cluster: other.cluster.clone() },

@@ -127,7 +127,9 @@ impl VolumePlanner {
         let due = due(&self.state, self.now)
             .into_iter()
             .find(|due| is_free(due.node) && !moving.contains(&(due.service, due.slot)))?;
-        Some((VolumeWork::Backup { service: due.service, slot: due.slot, fresh_start: false }, due.node))
+        let (service, slot) = (due.service, due.slot);
+        let omits_host_paths = self.should_omit_host_paths((service, slot), due.node);
+        Some((VolumeWork::Backup { service, slot, fresh_start: false, omits_host_paths }, due.node))
     }
 
     fn due_maintenance(&self) -> Option<(VolumeWork, NodeId)> {

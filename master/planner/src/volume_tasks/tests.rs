@@ -113,9 +113,13 @@ impl Leader {
     }
 
     fn respond(&mut self, step: TaskStep) {
+        self.respond_with(step, Vec::new());
+    }
+
+    fn respond_with(&mut self, step: TaskStep, snapshots: Vec<Snapshot>) {
         let planner = self.planner();
         let task = planner.tasks.active().find(|task| task.step == step).unwrap();
-        let done = StepResult::Done { snapshots: Vec::new(), warnings: Vec::new(), moved_aside: Vec::new() };
+        let done = StepResult::Done { snapshots, warnings: Vec::new(), moved_aside: Vec::new() };
         self.0.accept(CommandKind::VolumeTask(planner.report(task.id, task.version, done).unwrap().update));
     }
 
@@ -179,6 +183,21 @@ fn a_replica_is_stopped_only_between_opening_and_the_deadline() {
 }
 
 #[test]
+fn the_restore_of_a_path_stops_the_replica_only_if_the_path_exists() {
+    for (restored, next) in [(vec![snapshot()], &[][..]), (Vec::new(), &["restore writing"])] {
+        let mut leader = Leader::new();
+        let service = leader.deploy(with_volumes("db", &["data"]));
+        let (before, node) = (leader.0.live(service), leader.runs_on(service).unwrap());
+        let (backup, volumes, path) = (Some(snapshot().source()), snapshot().volumes, "photo".to_owned());
+        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None };
+        assert_eq!(leader.submit(VolumeWork::Restore(work), node).unwrap(), ["restore copying"]);
+        leader.respond_with(TaskStep::Copying, restored);
+        assert_eq!(leader.settle(), next);
+        assert_eq!(leader.0.live(service) == before, next.is_empty());
+    }
+}
+
+#[test]
 fn a_backup_does_not_stop_a_paused_container() {
     let mut leader = Leader::new();
     let db = leader.deploy(nightly("db", "data"));
@@ -221,7 +240,12 @@ fn one_task_creates_the_repository_and_none_delays_a_restore() {
     leader.complete(TaskStep::Opening);
     leader.complete(TaskStep::Saving);
     leader.complete(TaskStep::Opening);
-    leader.submit(VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false }, origin).unwrap();
+    leader
+        .submit(
+            VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false, omits_host_paths: false },
+            origin,
+        )
+        .unwrap();
     assert_eq!(leader.restore(db, origin).unwrap(), ["backup saving", "prune deleting", "restore writing"]);
     assert!(leader.restore(db, origin).unwrap_err().contains("skein volume cancel"));
 }
@@ -460,7 +484,12 @@ fn canceling_a_queued_backup_does_not_release_a_replica_that_is_being_restored()
     let service = leader.deploy(with_volumes("db", &["data"]));
     let origin = leader.runs_on(service).unwrap();
     leader.restore(service, origin).unwrap();
-    leader.queue(VolumeWork::Backup { service, slot: SLOT, fresh_start: false }, origin).unwrap();
+    leader
+        .queue(
+            VolumeWork::Backup { service, slot: SLOT, fresh_start: false, omits_host_paths: false },
+            origin,
+        )
+        .unwrap();
     let planner = leader.planner();
     let backup = planner.tasks.active().find(|task| task.step == TaskStep::Queued).unwrap();
     leader.0.accept(CommandKind::VolumeTask(planner.cancel(backup.id, "by a user").unwrap().update));

@@ -33,7 +33,7 @@ use crate::{
     current_call,
     leadership::LeaderServices,
     status::CallError,
-    volumes::{VolumeError, snapshot},
+    volumes::{TaskOutcome, VolumeError, snapshot},
 };
 
 const MAX_PATH: usize = 4096;
@@ -90,7 +90,7 @@ pub(super) async fn restore(
             }
             error
         });
-        caller.result(done.and_then(|done| done.of(last)).map(|written| {
+        caller.result(done.and_then(|done| written(&done, last)).map(|written| {
             let (state, node) = (volumes.planner().state, node.description.name.clone());
             let notes =
                 others.iter().map(|other| match state.volumes().stopped_for(other.service.id, other.slot) {
@@ -110,6 +110,14 @@ pub(super) async fn restore(
             response(News::Restored(v1::VolumesRestored { node, moved_aside: written.moved_aside, notes }))
         }));
     }))
+}
+
+/// The result of the step that has restored the data. A missing path does not need the `last` one.
+fn written(done: &TaskOutcome, last: TaskStep) -> Result<v1::VolumeTaskResult, VolumeError> {
+    let mut added = done.of(TaskStep::Copying).unwrap_or_default();
+    let Some(backup) = added.backups.first_mut() else { return done.of(last) };
+    backup.warnings.push("the path was missing, so it was added without restarting any container".to_owned());
+    Ok(added)
 }
 
 async fn resolve_replicas(

@@ -138,6 +138,10 @@ pub(super) fn configure(
     if config.volume_backups.schedule.is_none() {
         Arc::make_mut(&mut config).volume_backups.schedule.clone_from(&before.config.volume_backups.schedule);
     }
+    if config.volume_backups.max_pause_seconds.is_none() {
+        Arc::make_mut(&mut config).volume_backups.max_pause_seconds =
+            before.config.volume_backups.max_pause_seconds;
+    }
     if config.networking.route_keys_on_disk.is_none() {
         Arc::make_mut(&mut config).networking.route_keys_on_disk =
             before.config.networking.route_keys_on_disk;

@@ -165,7 +165,7 @@ const fn second_if(is_new: bool) -> FeatureLevel {
 }
 
 fn level_of_config(config: &ClusterConfig) -> FeatureLevel {
-    if !config.entry_point.is_unset() {
+    if !config.entry_point.is_unset() || config.volume_backups.max_pause_seconds.is_some() {
         FeatureLevel::SEVENTH
     } else if config.networking.route_keys_on_disk.is_some()
         || config.volume_backups.is_in_cluster()
@@ -216,7 +216,11 @@ fn level_of_access(command: &AccessCommand) -> FeatureLevel {
 }
 
 fn level_of_volume_update(update: &VolumeUpdate) -> FeatureLevel {
-    if update.effects.iter().any(|effect| matches!(effect, VolumeEffect::Operation(_))) {
+    if update
+        .effects
+        .iter()
+        .any(|effect| matches!(effect, VolumeEffect::Operation(_) | VolumeEffect::Saved { .. }))
+    {
         return FeatureLevel::SEVENTH;
     }
     match update.task.as_ref().map(|task| &task.work) {

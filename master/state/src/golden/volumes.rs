@@ -89,7 +89,7 @@ fn task_updates(service: ServiceId, node: NodeId) -> Vec<CommandKind> {
     let (slot, text) = (Slot::Number(1), || "data".to_owned());
     let backup = || BackupSource { id: text(), created_at: Some(EPOCH), volumes: vec![text()] };
     let works = [
-        VolumeWork::Backup { service, slot, fresh_start: true },
+        VolumeWork::Backup { service, slot, fresh_start: true, omits_host_paths: false },
         VolumeWork::Restore(RestoreWork {
             service,
             slot,

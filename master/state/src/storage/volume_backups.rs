@@ -24,6 +24,9 @@ pub struct ReplicaBackups {
     /// Backups exist, but the volumes no longer descend from them, as after a return to a snapshot.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub diverged: bool,
+    /// See [`Self::latest`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub saved: Option<SavedBackup>,
     /// The failures since then.
     pub failure: Option<BackupFailure>,
     /// The restores that failed since then.
@@ -39,7 +42,28 @@ pub struct ReplicaBackups {
     pub former_copies: BTreeSet<NodeId>,
 }
 
+/// What a backup task has saved.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SavedBackup {
+    pub at: Timestamp,
+    pub location: Option<String>,
+    /// Empty if it is the output of a command.
+    pub volumes: Vec<String>,
+    /// How long its writers were frozen.
+    pub pause: Duration,
+    /// It lacks the host paths, because an attempt with them has failed.
+    pub omits_host_paths: bool,
+    /// The latest backup that does not.
+    pub complete_at: Option<Timestamp>,
+}
+
 impl ReplicaBackups {
+    /// The backup from [`Self::last`]; `None` = an earlier version has saved it, or a restore has set that time.
+    #[must_use]
+    pub fn latest(&self) -> Option<&SavedBackup> {
+        self.saved.as_ref().filter(|saved| Some(saved.at) == self.last)
+    }
+
     pub(crate) const fn diverge(&mut self) {
         self.diverged |= self.last.take().is_some();
     }

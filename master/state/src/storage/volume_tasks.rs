@@ -15,8 +15,11 @@ use skein_common::{
 
 pub use crate::storage::volume_backups::BackupSource;
 use crate::storage::{
-    backup_holders::BackupHolders, data_locations::VolumeMove, mirrors::Conversion, operations::Operation,
-    volume_backups::VolumeCommand,
+    backup_holders::BackupHolders,
+    data_locations::VolumeMove,
+    mirrors::Conversion,
+    operations::Operation,
+    volume_backups::{SavedBackup, VolumeCommand},
 };
 
 /// The number of finished backups, restores and copies that are kept.
@@ -55,6 +58,9 @@ pub enum VolumeWork {
         slot: Slot,
         /// The user has confirmed that new volumes supersede the existing backups.
         fresh_start: bool,
+        /// Only the volumes are saved, because an attempt with the host paths has failed.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        omits_host_paths: bool,
     },
     Restore(RestoreWork),
     /// Restores a backup into volumes that do not exist yet.
@@ -139,7 +145,7 @@ pub enum TaskStep {
     /// An agent opens the repository and lists the replica's backups. For a restore whose backup is known, it instead
     /// checks that the host paths are vacant.
     Opening,
-    /// A move copies the volumes while they are in use.
+    /// A move copies the volumes while they are in use. A restore adds its path to them, if that is missing.
     Copying,
     /// Waits until the replicas have stopped.
     Stopping,
@@ -262,6 +268,12 @@ pub enum VolumeEffect {
     Skipped {
         service: ServiceId,
         message: String,
+    },
+    /// Follows `VolumeChange::BackedUp`.
+    Saved {
+        service: ServiceId,
+        slot: Slot,
+        backup: SavedBackup,
     },
     Replicated(BackupHolders),
     VolumeDeleted {

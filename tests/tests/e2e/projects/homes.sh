@@ -83,7 +83,7 @@ stays() {
     eventually prints '^2$' skein compose exec -T reader cat /code
     skein compose down reader
     sees 2 2 a a a
-    prints '^b$' cat .skein-replaced/*/data/rows
+    prints '^b$' cat ../.skein-replaced/*/shop/data/rows
 
     # Another checkout supplies only read-only paths.
     git clone -q . ../clone && cd ../clone && echo 3 >conf
@@ -127,7 +127,7 @@ moves() {
     mkdir data && echo stale >data/rows && echo 2 >site/code
     prints 'shop_app stays on one node, because it can write to ./site' up --move-home
     sees 1 2 a a a
-    prints stale cat .skein-replaced/*/data/rows
+    prints stale cat ../.skein-replaced/*/shop/data/rows
     prints "shop_project.data +$1 .* left behind" skein volume ls
     store b
     prints '^b$' cat single

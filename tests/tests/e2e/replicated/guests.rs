@@ -206,6 +206,8 @@ pub async fn three_databases_keep_every_row_on_real_drbd() -> Result<()> {
         try_join_all(databases.iter().map(|database| database.audit(since, fault))).await.map(drop)
     };
     audit("no fault", Instant::now()).await?;
+    // The image of PostgreSQL does not sync its configuration.
+    primary.run("sync").await?;
 
     for (role, fault) in ["power loss of the primary", "power loss of the standby"].into_iter().enumerate() {
         let lost = roles(master, guests).await?[role];

@@ -71,23 +71,60 @@ pub(crate) fn processes(id: &str) -> Vec<i32> {
     members.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
 }
 
-/// Freezes or thaws a container without the engine. See `freezer` and `pause` for when that is necessary.
-pub(crate) fn set_frozen(id: &str, is_frozen: bool) -> io::Result<()> {
-    let (v1, v2) = if is_frozen { ("FROZEN", "1") } else { ("THAWED", "0") };
-    let mut files = groups(id).into_iter().flatten().flat_map(|group| {
-        [(format!("{ROOT}/freezer/{group}/freezer.state"), v1), (format!("{ROOT}/{group}/cgroup.freeze"), v2)]
-    });
-    let (file, state) = files.find(|(file, _)| Path::new(file).exists()).ok_or(io::ErrorKind::NotFound)?;
-    fs::write(file, state)
+/// The freezer of a container, which works without the engine. See `freezer` and `pause` for when that is necessary.
+#[derive(Debug, Clone)]
+pub(crate) struct Freezer {
+    group: PathBuf,
+    version: Version,
 }
 
-/// Whether all processes of the container have stopped.
-pub(crate) fn is_frozen(id: &str) -> io::Result<bool> {
-    let mut files = groups(id).into_iter().flatten().flat_map(|group| {
-        [format!("{ROOT}/freezer/{group}/freezer.state"), format!("{ROOT}/{group}/cgroup.events")]
-    });
-    let state = files.find_map(|file| read(file.into())).ok_or(io::ErrorKind::NotFound)?;
-    Ok(state.lines().any(|line| matches!(line, "FROZEN" | "frozen 1")))
+impl Freezer {
+    pub(crate) fn of(id: &str) -> io::Result<Self> {
+        Self::below(Path::new(ROOT), id).ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    fn below(root: &Path, id: &str) -> Option<Self> {
+        let (root, version) = match root.join("freezer") {
+            own if own.is_dir() => (own, Version::One),
+            _ => (root.to_owned(), Version::Two),
+        };
+        let usual = groups(id)?.map(|group| root.join(group)).into_iter().find(|group| group.is_dir());
+        Some(Self { group: usual.or_else(|| find_group(&root, id))?, version })
+    }
+
+    /// A file, and the text to write to it.
+    pub(crate) fn request(&self, is_frozen: bool) -> (PathBuf, String) {
+        let (file, states) = match self.version {
+            Version::One => ("freezer.state", ["THAWED", "FROZEN"]),
+            Version::Two => ("cgroup.freeze", ["0", "1"]),
+        };
+        (self.group.join(file), states[usize::from(is_frozen)].to_owned())
+    }
+
+    pub(crate) fn set_frozen(&self, is_frozen: bool) -> io::Result<()> {
+        let (file, state) = self.request(is_frozen);
+        fs::write(file, state)
+    }
+
+    /// Whether all processes of the container have stopped.
+    pub(crate) fn is_frozen(&self) -> io::Result<bool> {
+        let file = if self.version == Version::One { "freezer.state" } else { "cgroup.events" };
+        Ok(fs::read_to_string(self.group.join(file))?
+            .lines()
+            .any(|line| matches!(line, "FROZEN" | "frozen 1")))
+    }
+}
+
+/// With `cgroup-parent`, the group can be anywhere, but both drivers name it after the container.
+fn find_group(parent: &Path, id: &str) -> Option<PathBuf> {
+    let mut children =
+        fs::read_dir(parent).ok()?.flatten().filter(|one| one.file_type().is_ok_and(|kind| kind.is_dir()));
+    children.find_map(|child| {
+        match child.file_name() == id || child.file_name() == *format!("docker-{id}.scope") {
+            true => Some(child.path()),
+            false => find_group(&child.path(), id),
+        }
+    })
 }
 
 fn sample_below(root: &Path, processes: &Path, id: &str) -> Option<ContainerSample> {
@@ -289,6 +326,22 @@ mod tests {
         ("system.slice/docker-ID.scope/memory.events", "low 0\noom 9\noom_kill 2\n"),
         ("system.slice/docker-ID.scope/io.pressure", "some avg10=0.00 total=7\nfull avg10=0.00 total=5\n"),
     ];
+
+    #[test]
+    fn the_freezer_is_found_below_any_parent() {
+        for (group, file) in [
+            (format!("freezer/a/b/{ID}"), "freezer.state"),
+            (format!("a.slice/docker-{ID}.scope"), "cgroup.freeze"),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            assert!(Freezer::below(root.path(), ID).is_none());
+            fs::create_dir_all(root.path().join(&group)).unwrap();
+            assert_eq!(
+                Freezer::below(root.path(), ID).unwrap().request(true).0,
+                root.path().join(group).join(file)
+            );
+        }
+    }
 
     #[test]
     fn cgroup_versions_and_drivers_yield_the_same_sample() {

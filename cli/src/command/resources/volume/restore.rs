@@ -22,9 +22,10 @@ use crate::{
 
 /// Restore a replica's volumes from a backup, on the same node or another node
 ///
-/// The replica is stopped during the restore. The previous contents of the
-/// volumes are kept on the node; skein volume ls shows where. A dump is
-/// instead loaded by the running replica, and overwrites its current data.
+/// The replica is stopped during the restore, unless --path names something
+/// that is missing. The previous contents of the volumes are kept on the
+/// node; skein volume ls shows where. A dump is instead loaded by the
+/// running replica, and overwrites its current data.
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -134,12 +135,11 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
                 let at =
                     text::instant(backup.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default();
                 let name = args.into.as_deref().unwrap_or(target);
-                let loss = match args.into.is_none() && args.node.is_none() {
-                    true => format!(
-                        ", without the writes of the last {}",
-                        text::age(backup.created_at.as_ref(), text::now())
-                    ),
-                    false => String::new(),
+                let age = text::age(backup.created_at.as_ref(), text::now());
+                let loss = match args.path.as_ref().or(args.volume.as_ref()) {
+                    _ if args.into.is_some() || args.node.is_some() => String::new(),
+                    Some(part) => format!("; only {part} returns to its state of {age} ago"),
+                    None => format!(", without the writes of the last {age}"),
                 };
                 app.terminal
                     .note(&format!("restoring {name} from backup {} taken at {at}{loss}", short_id(&backup)));

@@ -74,6 +74,7 @@ const FAULTS: &[Fault] = &[
     ("VolumeWritesFrozen", |w| w.force(r#"skein_service_volume_frozen{service="web"}"#, 1.0)),
     ("VolumeFillingUp", |w| w.force(r#"skein_service_volume_used_ratio{service="web"}"#, 0.9)),
     ("VolumeBackupSuspended", |w| w.force(r#"skein_service_backup_suspended{service="web"}"#, 1.0)),
+    ("VolumeBackupPauseLong", |w| w.force(r#"skein_service_backup_pause_ratio{service="web"}"#, 0.7)),
     ("VolumeBackupNotRestorable", |w| w.force("skein_volume_verification_failed", 1.0)),
     ("VolumeRestoreFailed", |w| w.force(r#"skein_service_restore_failed{service="web"}"#, 1.0)),
     ("CertificateExpiring", |w| w.force(r#"skein_certificate_expiry_timestamp_seconds{service="web"}"#, 1.7e9)),

@@ -166,6 +166,10 @@ impl Simulation {
                 let Some(data) = machine.volume else { return failed(true) };
                 self.save(task.node, data, *fresh_start)?;
             }
+            // The path is missing half of the time.
+            (VolumeWork::Restore(_), TaskStep::Copying) => {
+                snapshots.extend((self.random.below(2) == 0).then(Snapshot::default))
+            }
             (VolumeWork::Restore(_), TaskStep::Writing) if !machine.running.is_empty() => {
                 let is_placed =
                     |id: &InstanceId| self.cluster.state.instance(*id).is_some_and(|one| one.is_live());
@@ -175,6 +179,7 @@ impl Simulation {
                     failed(true)
                 };
             }
+            (VolumeWork::Restore(work), _) if !work.path.is_empty() => {}
             (VolumeWork::Restore(_), TaskStep::Loading) if machine.running.is_empty() => return failed(true),
             (VolumeWork::Restore(_), step) => {
                 let found = self.repository.iter().find(|(one, _)| one.id == task.work.source().unwrap().id);

@@ -57,7 +57,15 @@ impl Simulation {
             0 | 1 => self.restore(node)?,
             2 | 3 => self.restore(origin)?,
             choice @ 4..=6 => {
-                self.submit(VolumeWork::Backup { service, slot: SLOT, fresh_start: choice == 4 }, origin)?;
+                self.submit(
+                    VolumeWork::Backup {
+                        service,
+                        slot: SLOT,
+                        fresh_start: choice == 4,
+                        omits_host_paths: false,
+                    },
+                    origin,
+                )?;
             }
             7 => {
                 let (volume, new_volume, snapshot) = ("data".to_owned(), "copy".to_owned(), String::new());
@@ -107,7 +115,8 @@ impl Simulation {
         let Some(service) = self.cluster.state.service_by_name("db").map(|one| one.id) else { return Ok(()) };
         let (backup, volumes) =
             (self.repository.last().map(|(one, _)| one.source()), vec!["data".to_owned()]);
-        let work = RestoreWork { service, slot: SLOT, backup, volumes, path: String::new(), lost: None };
+        let path = if backup.is_some() && self.random.below(5) == 0 { "file" } else { "" }.to_owned();
+        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None };
         self.submit(VolumeWork::Restore(work), node)
     }
 

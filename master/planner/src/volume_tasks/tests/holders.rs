@@ -67,7 +67,7 @@ fn backups_wait_for_holders_and_prunes_but_a_restore_does_not() {
     leader.settle();
     leader.complete(TaskStep::Opening);
     assert_eq!(leader.complete(TaskStep::Saving), ["prune deleting"]);
-    let backup = VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false };
+    let backup = VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false, omits_host_paths: false };
     assert_eq!(leader.submit(backup, origin).unwrap(), ["backup queued", "prune deleting"]);
     let active = leader.restore(db, origin).unwrap().join(", ");
     assert!(!active.contains("restore queued") && !active.contains("prune deleting"), "{active}");

@@ -245,3 +245,91 @@ fn a_restored_volume_is_protected_before_its_replica_starts() {
     assert_eq!(volumes.implicit_replicas(state.service(db).unwrap()), []);
     assert_eq!(leader.gap(volumes.data_node(db, SLOT).unwrap(), "rows"), None);
 }
+
+impl Leader {
+    /// Runs the backup that is due after this time. `fits` = it succeeds even with the host paths.
+    fn attempt_backup(&mut self, id: ServiceId, minutes: u64, fits: bool) -> Option<Snapshot> {
+        self.0.pass(Duration::from_mins(minutes));
+        self.settle();
+        self.complete(TaskStep::Opening);
+        let (planner, mut saved) = (self.planner(), self.backup_of(id));
+        let task = planner.tasks.active().find(|task| task.step == TaskStep::Saving).unwrap();
+        if matches!(task.work, VolumeWork::Backup { omits_host_paths: true, .. }) {
+            saved.volumes.truncate(1);
+        } else if !fits {
+            self.commit(planner.fail(task, "too large"));
+            return None;
+        }
+        self.respond_with(TaskStep::Saving, vec![saved.clone()]);
+        Some(saved)
+    }
+
+    fn has_backup(&self, node: NodeId, source: &str) -> bool {
+        let data = self.0.state.volumes().data_on(node, self.0.now);
+        protection_on(&self.0.state, node, &data, self.0.now)[source].last_backup.is_some()
+    }
+}
+
+#[test]
+fn a_host_path_that_does_not_fit_leaves_the_volumes_their_backups() {
+    for was_saved in [false, true] {
+        let mut leader = Leader::new();
+        let web = leader.deploy(in_project("web", &["rows", "/srv/media"]));
+        let node = leader.runs_on(web).unwrap();
+        leader.set_schedule("@hourly");
+        assert!(!was_saved || leader.attempt_backup(web, 0, true).is_some());
+        assert_eq!([60, 10].map(|minutes| leader.attempt_backup(web, minutes, false)), [None, None]);
+        let partial = leader.attempt_backup(web, 20, false).unwrap();
+        assert_eq!(["rows", "/srv/media"].map(|source| leader.has_backup(node, source)), [true, was_saved]);
+        assert_eq!(leader.gap(node, "rows"), None);
+        assert!(leader.gap(node, "/srv/media").unwrap().explain().0.ends_with("too large"));
+
+        let state = &leader.0.state.clone();
+        let replica = Replica::new(state, state.service(web).unwrap(), SLOT);
+        let other = other_node(state, &replica.service, SLOT).unwrap();
+        let (work, _) =
+            RestoreRequest::default().replace(state, &Caller::Root, &replica, &partial, other).unwrap();
+        let notes = coverage::omissions(state, &work, node);
+        assert_eq!(notes.iter().any(|note| note.ends_with("--volume shop_host.srv.media")), was_saved);
+        let submitted =
+            leader.planner().submit(VolumeTaskId::from_random(1), VolumeWork::Restore(work), other);
+        assert_eq!(submitted.is_err_and(|why| why.contains("an earlier one has")), was_saved);
+
+        let minutes = if was_saved { 60 } else { 360 };
+        assert_eq!(leader.attempt_backup(web, minutes, true).unwrap().volumes.len(), 2);
+        assert_eq!(leader.gap(node, "/srv/media"), None);
+    }
+}
+
+#[test]
+fn a_backup_counts_only_for_its_contents_and_at_its_location() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(in_project("db", &["rows"]));
+    let node = leader.runs_on(db).unwrap();
+    leader.set_schedule("@hourly");
+    leader.attempt_backup(db, 0, true);
+    leader.0.update(db, in_project("db", &["rows", "logs"]));
+    leader.0.settle();
+    assert_eq!(["rows", "logs"].map(|source| leader.has_backup(node, source)), [true, false]);
+    let mut config = ClusterConfig::clone(&leader.0.state.settings().config);
+    config.volume_backups.location = Some("/elsewhere".to_owned());
+    leader.0.accept(CommandKind::ConfigureCluster { expected: None, config: config.into() });
+    assert!(!leader.has_backup(node, "rows"));
+}
+
+#[test]
+fn a_backup_does_not_replace_a_volume_at_another_path() {
+    for (old, target, expected) in
+        [("rows", "/rows", true), ("rows", "/media", false), ("/srv/a", "/media", false)]
+    {
+        let mut leader = Leader::new();
+        let web = leader.deploy(in_project("web", &[old]));
+        leader.set_schedule("@hourly");
+        let (backup, mut spec) = (leader.backup_of(web), in_project("web", &["new"]));
+        spec.container.mounts[0].target = target.to_owned();
+        leader.0.update(web, spec);
+        let state = &leader.0.state;
+        let targets = target_volumes(state, state.service(web).unwrap(), SLOT, &backup);
+        assert_eq!(targets.ok(), expected.then(|| vec!["new".to_owned()]), "{old} {target}");
+    }
+}

@@ -14,7 +14,9 @@ fn a_backup_fails_if_its_volume_turns_out_to_be_new_after_the_opening() {
         let service = leader.deploy(with_volumes("db", &["data"]));
         report_volume(&mut leader.0, service, false, "a.1");
         let node = leader.runs_on(service).unwrap();
-        leader.submit(VolumeWork::Backup { service, slot: SLOT, fresh_start }, node).unwrap();
+        leader
+            .submit(VolumeWork::Backup { service, slot: SLOT, fresh_start, omits_host_paths: false }, node)
+            .unwrap();
         assert_eq!(leader.complete(TaskStep::Opening), ["backup saving"]);
         let planner = leader.planner();
         let origins = planner.expected_origins(planner.tasks.active().next().unwrap()).unwrap();
@@ -34,7 +36,8 @@ fn only_a_complete_restore_or_a_fresh_start_accepts_another_origin() {
         let service = leader.deploy(with_volumes("db", &["data"]));
         report_volume(&mut leader.0, service, false, "a.1");
         let node = leader.runs_on(service).unwrap();
-        let fresh_start = VolumeWork::Backup { service, slot: SLOT, fresh_start: true };
+        let fresh_start =
+            VolumeWork::Backup { service, slot: SLOT, fresh_start: true, omits_host_paths: false };
         leader.submit(fresh_start.clone(), node).unwrap();
         leader.complete(TaskStep::Opening);
         leader.complete(TaskStep::Saving);
@@ -69,7 +72,12 @@ fn a_fresh_start_does_not_accept_the_volume_for_another_service() {
         leader.0.scale(service, 0);
     }
     leader.settle();
-    leader.submit(VolumeWork::Backup { service: db, slot: SLOT, fresh_start: true }, node).unwrap();
+    leader
+        .submit(
+            VolumeWork::Backup { service: db, slot: SLOT, fresh_start: true, omits_host_paths: false },
+            node,
+        )
+        .unwrap();
     leader.complete(TaskStep::Opening);
     leader.complete(TaskStep::Saving);
     assert_eq!((origin_of(&leader, "db"), origin_of(&leader, "web").as_deref()), (None, Some("a.1")));

@@ -279,7 +279,12 @@ fn a_rebuilt_cluster_neither_saves_nor_prunes_until_a_user_confirms() {
     assert!(!leader.settle().contains(&"prune deleting".to_owned()));
     assert!(!leader.complete(TaskStep::Opening).contains(&"backup saving".to_owned()));
     assert!(leader.has_event("the original may still use these backups"));
-    leader.submit(VolumeWork::Backup { service: db, slot: SLOT, fresh_start: true }, new).unwrap();
+    leader
+        .submit(
+            VolumeWork::Backup { service: db, slot: SLOT, fresh_start: true, omits_host_paths: false },
+            new,
+        )
+        .unwrap();
     assert!(leader.complete(TaskStep::Opening).contains(&"backup saving".to_owned()));
     assert!(!leader.0.state.may_share_backups());
 }

@@ -78,6 +78,15 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
                 );
             }
         }
+        VolumeEffect::Saved { service, slot, backup } => {
+            let known = step.state.volumes().backups_of(*service, *slot);
+            volume_backups::put(
+                step,
+                *service,
+                *slot,
+                ReplicaBackups { saved: Some(backup.clone()), ..known },
+            );
+        }
         VolumeEffect::Replicated(holders) => set_holders(step, holders.clone()),
         VolumeEffect::VolumeDeleted { node, volume } => step.state.forget_volume(*node, volume),
         VolumeEffect::Moved(moved) => {
@@ -148,7 +157,7 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
         (VolumeWork::Extract { volumes, .. }, TaskStep::Writing) => {
             step.state.forget_origins(task.node, volumes);
         }
-        (VolumeWork::Backup { service, slot, fresh_start: true }, TaskStep::Saving) => {
+        (VolumeWork::Backup { service, slot, fresh_start: true, .. }, TaskStep::Saving) => {
             accept_volumes(step, task.node, *service, *slot);
         }
         (VolumeWork::Copy(copy), TaskStep::Writing) => {

@@ -48,7 +48,10 @@ impl SimCluster {
         let state = &self.raft.state;
         let service = state.service_by_name(name).filter(|service| service.spec.has_local_volumes())?.id;
         let node = state.volumes().data_node(service, FIRST)?;
-        self.request_task(VolumeWork::Backup { service, slot: FIRST, fresh_start: false }, node)
+        self.request_task(
+            VolumeWork::Backup { service, slot: FIRST, fresh_start: false, omits_host_paths: false },
+            node,
+        )
     }
 
     /// Follows the advice of `VolumeBackupSuspended`.
@@ -78,7 +81,10 @@ impl SimCluster {
         let replica = state.slot_name(state.service(service)?, slot);
         self.narrate(&format!("back up {replica} with --fresh-start"));
         self.data.fresh_starts.insert(replica);
-        self.request_task(VolumeWork::Backup { service, slot, fresh_start: true }, node)
+        self.request_task(
+            VolumeWork::Backup { service, slot, fresh_start: true, omits_host_paths: false },
+            node,
+        )
     }
 
     pub(in crate::cluster) fn enable_backups(&mut self) -> String {
@@ -229,7 +235,10 @@ impl SimCluster {
         } else {
             node.map(|node| match self.perform_volume_step(node, task) {
                 Some(()) => {
-                    let snapshots = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
+                    let own =
+                        |backup: &Snapshot| task.step != TaskStep::Saving || backup.id == task.id.to_string();
+                    let snapshots =
+                        self.repository.iter().map(|(backup, _)| backup.clone()).filter(own).collect();
                     StepResult::Done { snapshots, warnings: Vec::new(), moved_aside: Vec::new() }
                 }
                 None => StepResult::Failed {
@@ -245,10 +254,12 @@ impl SimCluster {
 
     fn perform_volume_step(&mut self, node: usize, task: &VolumeTask) -> Option<()> {
         match (&task.work, task.step) {
-            (VolumeWork::Backup { service, slot, .. }, TaskStep::Saving) => {
-                let owner = self.raft.state.service(*service)?.clone();
-                let (spec, volumes) =
-                    (&owner.spec, self.raft.state.volumes().backup_contents(&owner, *slot, task.node));
+            (VolumeWork::Backup { service, slot, omits_host_paths, .. }, TaskStep::Saving) => {
+                let (owner, index) = (self.raft.state.service(*service)?.clone(), self.raft.state.volumes());
+                let (spec, volumes) = match omits_host_paths {
+                    true => (&owner.spec, index.saved_volumes(&owner, *slot, task.node)),
+                    false => (&owner.spec, index.backup_contents(&owner, *slot, task.node)),
+                };
                 let volume = &self.directory_of(*service, volumes.first()?)?;
                 let rows: Rows = self.nodes[node].engine.disk.get(volume)?.clone();
                 let stops = spec.backup.as_ref().is_some_and(|policy| policy.method == BackupMethod::Stop);

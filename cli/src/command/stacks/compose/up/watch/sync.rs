@@ -84,22 +84,26 @@ impl SyncPlan {
         let mut archive = Builder::new(tempfile::tempfile()?);
         for (path, destination) in &self.copied {
             let name = destination.strip_prefix("/").unwrap_or(destination);
-            // The size must come from the content, because an editor may be writing to the file.
-            let read = path
+            let opened = path
                 .symlink_metadata()
-                .and_then(|data| Ok((if data.is_file() { fs::read(path)? } else { Vec::new() }, data)));
+                .and_then(|data| Ok((data.is_file().then(|| File::open(path)).transpose()?, data)));
             let warn =
                 |error| app.terminal.print_stderr(&format!("warning: skipping {}: {error}", path.display()));
-            let Ok((content, data)) = read.map_err(warn) else { continue };
+            let Ok((content, data)) = opened.map_err(warn) else { continue };
             let mut header = Header::new_gnu();
             header.set_metadata(&data);
             header.set_uid(user);
             header.set_gid(group);
-            header.set_size(content.len() as u64);
-            if data.is_symlink() {
+            header.set_size(0);
+            if let Some(mut content) = content {
+                // This takes the size from the content, to which an editor may be writing.
+                let mut entry = archive.append_writer(&mut header, name)?;
+                io::copy(&mut content, &mut entry)?;
+                entry.finish()?;
+            } else if data.is_symlink() {
                 archive.append_link(&mut header, name, fs::read_link(path)?)?;
-            } else if data.is_file() || data.is_dir() {
-                archive.append_data(&mut header, name, content.as_slice())?;
+            } else if data.is_dir() {
+                archive.append_data(&mut header, name, io::empty())?;
             }
         }
         let mut file = archive.into_inner()?;
