@@ -142,10 +142,12 @@ impl BenchmarkKind {
             Self::Rollout => Box::pin(deploy::rollouts(plan)).await,
             Self::Autoscale => return Box::pin(autoscale::measure(plan)).await,
             Self::Backups => {
-                return Ok(vec![
-                    Box::pin(backups::measure(plan)).await?,
-                    Box::pin(backups::measure_cold(plan)).await?,
-                ]);
+                let repeated =
+                    if plan.backups > 0 { Some(Box::pin(backups::measure(plan)).await?) } else { None };
+                return Ok(repeated
+                    .into_iter()
+                    .chain([Box::pin(backups::measure_cold(plan)).await?])
+                    .collect());
             }
             Self::Moves => Box::pin(moves::measure(plan)).await,
             Self::Scale => Box::pin(scale::measure(plan)).await,

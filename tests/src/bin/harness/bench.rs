@@ -37,12 +37,16 @@ pub struct BenchArgs {
     /// Times the leader is killed. Each kind of machine is powered off half as often.
     #[arg(long)]
     kills: Option<usize>,
+    /// Backups of PostgreSQL in `backups`; with 0, only the pauses with a cold cache are measured.
+    #[arg(long)]
+    backups: Option<usize>,
 }
 
 pub fn run(arguments: &BenchArgs) -> ExitCode {
     let mut plan = if arguments.quick { BenchSettings::QUICK } else { BenchSettings::FULL };
     plan.rounds = arguments.rounds.unwrap_or(plan.rounds).max(1);
     plan.kills = arguments.kills.unwrap_or(plan.kills).max(1);
+    plan.backups = arguments.backups.unwrap_or(plan.backups);
     plan.nodes = arguments.nodes.unwrap_or(plan.nodes).max(1);
     plan.instances = arguments.instances.unwrap_or(plan.instances);
     plan.clients = arguments.clients;

@@ -168,7 +168,7 @@ impl Simulation {
             }
             // The path is missing half of the time.
             (VolumeWork::Restore(_), TaskStep::Copying) => {
-                snapshots.extend((self.random.below(2) == 0).then(Snapshot::default))
+                snapshots.extend((self.random.below(2) == 0).then(Snapshot::default));
             }
             (VolumeWork::Restore(_), TaskStep::Writing) if !machine.running.is_empty() => {
                 let is_placed =
