@@ -71,7 +71,12 @@ pub fn orders(state: &ClusterState, mirror: &Mirror, node: NodeId) -> Option<(Vi
     let view = View { record: mirror.record, peer, wants_handover: wants_handover(state, mirror) };
     let address = |node| state.node(node)?.network.address();
     // Rule 10: the link to a standby that is being replaced leads nowhere, so the primary goes alone.
-    let peer_address = address(other).filter(|_| mirror.successor.is_none()).unwrap_or(Ipv4Addr::LOCALHOST);
+    // A primary that has reattached cannot, because it needs the standby first (rule 7).
+    let has_reattached =
+        mirror.record.synced().is_some_and(|pair| mirror.attachment(primary) != Some(pair.primary));
+    let peer_address = address(other)
+        .filter(|_| mirror.successor.is_none() || has_reattached)
+        .unwrap_or(Ipv4Addr::LOCALHOST);
     let [address, peer_address] =
         [address(node)?, peer_address].map(|ip| SocketAddrV4::new(ip, mirror.definition.port));
     let layout = Layout {
