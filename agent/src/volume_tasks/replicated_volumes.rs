@@ -30,11 +30,15 @@ pub(super) async fn list(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, St
             aside.chain(paths.iter().map(|(name, path)| (name.clone(), (path.into(), false)))),
         ))
     });
-    let view = |(name, (folder, is_aside)): (String, (PathBuf, bool))| VolumeView {
-        users: binds.iter().filter(|(source, _)| *source == folder).map(|(_, user)| user.clone()).collect(),
+    let view = |(name, (directory, is_aside)): (String, (PathBuf, bool))| VolumeView {
+        users: binds
+            .iter()
+            .filter(|(source, _)| *source == directory)
+            .map(|(_, user)| user.clone())
+            .collect(),
         moved_from: is_aside.then(String::new),
         name,
-        folder,
+        folder: directory,
         created_at: None,
         mounts: None,
         owner: Some(owner),
@@ -55,6 +59,7 @@ pub(super) async fn create(name: &str, directory: &Path) -> Result<(), String> {
 pub(super) async fn remove(volume: &VolumeView) -> Result<(), String> {
     // This fails unless the device is mounted, whereas a missing directory would look like success.
     create(&volume.name, &volume.folder).await?;
+    // A volume's content has a parent directory of its own; replaced content shares one with other restores.
     let directory =
         if volume.moved_from.is_some() { volume.folder.clone() } else { volume.folder.with_file_name("") };
     let removed = blocking(move || {

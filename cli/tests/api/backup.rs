@@ -161,17 +161,17 @@ async fn a_slow_file_is_not_blamed_on_a_master() {
     let world = world();
     world.lock().unwrap().status.waits_to_be_added = true;
     let a = serve("a", &world).await;
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let script = "mkfifo b && { (exec 3>b; sleep 1) >/dev/null 2>&1 & }";
     assert!(
         std::process::Command::new("sh")
             .args(["-c", script])
-            .current_dir(&folder)
+            .current_dir(&directory)
             .status()
             .unwrap()
             .success()
     );
-    let ended = run(folder.path(), &a, "backup verify b").await;
+    let ended = run(directory.path(), &a, "backup verify b").await;
     assert!(ended.code == 1 && ended.err.starts_with("skein: b"), "{ended:?}");
 }
 
