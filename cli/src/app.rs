@@ -13,7 +13,7 @@ use std::{
 
 use skein_output::{self as output, OutputFormat, TableRow};
 
-use crate::{api::ApiClient, failure::Failure, terminal::Terminal};
+use crate::{api::ApiClient, conventions::ComposeConventions, failure::Failure, terminal::Terminal};
 
 pub struct App {
     pub api: ApiClient,
@@ -27,6 +27,9 @@ pub struct App {
     pub context: Option<String>,
     /// The value of `skein compose --parallel`.
     pub parallel_builds: Cell<Option<i32>>,
+    pub conventions: ComposeConventions,
+    /// The command reacts to Ctrl-C itself.
+    pub handles_interrupt: Cell<bool>,
     interrupt_note: RefCell<String>,
     reports_to_stderr: Cell<bool>,
 }
@@ -48,6 +51,8 @@ impl App {
             folder,
             context,
             parallel_builds: Cell::default(),
+            conventions: ComposeConventions::default(),
+            handles_interrupt: Cell::new(false),
             interrupt_note: RefCell::default(),
             reports_to_stderr: Cell::new(false),
         }

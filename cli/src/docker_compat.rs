@@ -3,6 +3,7 @@
 //! Invariant: a command line is translated only if Skein cannot parse it.
 
 mod compose;
+pub mod entry_point;
 
 use std::ffi::OsString;
 

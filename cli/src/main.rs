@@ -11,6 +11,7 @@ mod command;
 mod completion;
 mod compose_files;
 mod connection;
+mod conventions;
 mod difference;
 mod docker_compat;
 mod failure;

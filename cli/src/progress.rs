@@ -2,7 +2,7 @@
 //!
 //! Invariant: this code only watches. Exiting early (Ctrl-C, `--detach`, the timeout) changes nothing in the cluster.
 
-mod convergence;
+pub mod convergence;
 pub mod deployment;
 pub mod leaving;
 pub mod moves;
@@ -22,7 +22,7 @@ use skein_output::{
 use skein_proto::v1::{Instance, JobPhase, Service};
 use tokio::time::{Instant, sleep_until};
 
-use self::convergence::{GoalStatus, of_drained, of_removed, of_running};
+use self::convergence::{GoalStatus, has_started, of_drained, of_removed, of_running};
 use crate::{
     app::App,
     failure::{Failure, UnmetGoal, UnmetGoalReason},
@@ -140,7 +140,7 @@ pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<()
     }
     loop {
         let looked = Instant::now();
-        let standings = view.check_goals(app).await?;
+        let standings = view.check_goals(app, args.until_ready && app.conventions.succeeds_at_start).await?;
         let mut open = standings.iter().filter(|standing| !standing.reached).peekable();
         let is_converged = open.peek().is_none();
         let period = open.try_fold(Duration::ZERO, |longest, one| Some(one.startup_period?.max(longest)));
@@ -270,7 +270,7 @@ impl<'a> GoalTracker<'a> {
         }
     }
 
-    async fn check_goals(&self, app: &App) -> Result<Vec<GoalStatus>, Failure> {
+    async fn check_goals(&self, app: &App, until_started: bool) -> Result<Vec<GoalStatus>, Failure> {
         let mut standings = Vec::new();
         for goal in &self.goals {
             let standing = match goal {
@@ -278,7 +278,12 @@ impl<'a> GoalTracker<'a> {
                     let service = found(app.api.service(id).await)?.filter(|service| !service.deleting);
                     let service = service
                         .ok_or_else(|| Failure::Failed(format!("{name} has been removed by someone else")))?;
-                    of_running(name, *generation, &service)
+                    match of_running(name, *generation, &service) {
+                        _ if until_started && has_started(&service, &self.of_service(id)) => {
+                            GoalStatus::new(format!("{name} started"), true)
+                        }
+                        standing => standing,
+                    }
                 }
                 WaitGoal::Removed { id, name } => {
                     let service = found(app.api.service(id).await)?;

@@ -221,6 +221,21 @@ impl Project {
         Ok(stack)
     }
 
+    /// Reads the file that the cluster has stored with the latest deployment; `None` = nothing is deployed. The result
+    /// describes the project, but must not be deployed, because this directory lacks its paths.
+    pub async fn read_deployed(&self, app: &App) -> Result<Option<Stack>, Failure> {
+        let text = match app.api.deployed_definition(&self.stack, 0).await {
+            Err(failure) if failure.is_not_found() => return Ok(None),
+            result => result?.0.compose_file,
+        };
+        if text.is_empty() {
+            return Err(no_file());
+        }
+        let files = [ComposeSource { name: format!("the deployment of {}", self.stack), text }];
+        let input = ComposeInput { files: &files, ..self.input(Some(&self.name)) };
+        project::read(&input, &self.options(&[])).map(Some).map_err(Failure::File)
+    }
+
     /// Adds a Compose file that overrides the others.
     pub fn add_source(&mut self, name: &str, text: String) {
         self.sources.push(ComposeSource { name: name.to_owned(), text });

@@ -17,8 +17,13 @@ use crate::{
         setup::{doctor, init, join, leave, up},
         stacks::compose::ComposeCommand,
     },
-    docker_compat,
-    failure::{EXIT_FAILED, EXIT_NOT_CONVERGED, EXIT_USAGE, Failure},
+    connection::is_socket,
+    conventions::ComposeConventions,
+    docker_compat::{
+        self,
+        entry_point::{self, DockerComposeCall},
+    },
+    failure::{EXIT_FAILED, EXIT_NOT_CONVERGED, EXIT_UNREACHABLE, EXIT_USAGE, Failure},
     formation,
     masters::{FailoverClient, NoticeCallback},
     stop_timeout,
@@ -38,10 +43,28 @@ pub async fn run() -> u8 {
     let environment: BTreeMap<String, String> = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let mut cli = match parse(&arguments) {
-        Ok(cli) => cli,
-        Err(error) => return explain(&error, &arguments, &Terminal::new(false)),
+    let (arguments, conventions) = match DockerComposeCall::of(&arguments, &environment) {
+        None => (arguments, ComposeConventions::default()),
+        Some(DockerComposeCall::Command(arguments)) => (arguments, ComposeConventions::DOCKER_COMPOSE),
+        Some(DockerComposeCall::Metadata(text)) => {
+            let terminal = Terminal::new(false);
+            return finish(terminal.print_line(&text).map_err(Failure::from), &terminal);
+        }
     };
+    match parse(&arguments) {
+        Ok(cli) => Box::pin(dispatch(cli, environment, conventions)).await,
+        Err(error) => match explain(&error, &arguments, &Terminal::new(false)) {
+            EXIT_USAGE if conventions.has_docker_output => EXIT_FAILED,
+            code => code,
+        },
+    }
+}
+
+async fn dispatch(
+    mut cli: Cli,
+    environment: BTreeMap<String, String>,
+    conventions: ComposeConventions,
+) -> u8 {
     (cli.global.master, cli.global.context) =
         target::named(cli.global.master, cli.global.context, &environment);
     let terminal = Terminal::new(cli.global.quiet);
@@ -84,7 +107,7 @@ pub async fn run() -> u8 {
         }
         command => {
             let terminal = Rc::new(terminal);
-            match connect(&cli.global, &command, environment, &terminal) {
+            match connect(&cli.global, &command, environment, conventions, &terminal) {
                 Ok(app) => match command {
                     // These also work when the cluster is unreachable or not formed.
                     Command::Leave(args) => finish(Box::pin(leave::run(app, &args)).await, &terminal),
@@ -94,7 +117,10 @@ pub async fn run() -> u8 {
                     }
                     command => with_cluster(&app, command).await,
                 },
-                Err(failure) => finish(Err(failure), &terminal),
+                Err(failure) => match finish(Err(failure), &terminal) {
+                    _ if conventions.has_docker_output => EXIT_FAILED,
+                    code => code,
+                },
             }
         }
     }
@@ -103,8 +129,8 @@ pub async fn run() -> u8 {
 async fn with_cluster(app: &App, command: Command) -> u8 {
     // `skein run` handles Ctrl-C itself, to remove its job.
     let compose = if let Command::Compose(args) = &command { args.command.as_ref() } else { None };
-    let is_interruptible =
-        !matches!(command, Command::Run(_)) && !matches!(compose, Some(ComposeCommand::Run(_)));
+    app.handles_interrupt
+        .set(matches!(command, Command::Run(_)) || matches!(compose, Some(ComposeCommand::Run(_))));
     let (is_compose, is_login) = (compose.is_some(), matches!(command, Command::Login(_)));
     tokio::select! {
         result = Box::pin(command::run(app, command)) => {
@@ -120,11 +146,12 @@ async fn with_cluster(app: &App, command: Command) -> u8 {
             match finish(result, &app.terminal) {
                 // As with docker compose.
                 EXIT_NOT_CONVERGED | EXIT_USAGE if is_compose && is_own => EXIT_FAILED,
+                EXIT_UNREACHABLE if app.conventions.has_docker_output && is_own => EXIT_FAILED,
                 code => code,
             }
         }
         failure = formation::detect_unformed_cluster(&app.api.masters) => finish(Err(failure), &app.terminal),
-        () = ctrl_c(), if is_interruptible => {
+        () = unhandled_ctrl_c(app) => {
             let note = app.interrupt_note();
             if note.is_empty() {
                 return EXIT_INTERRUPTED;
@@ -132,6 +159,13 @@ async fn with_cluster(app: &App, command: Command) -> u8 {
             app.terminal.print_stderr(&note);
             if is_compose { EXIT_INTERRUPTED } else { EXIT_NOT_CONVERGED }
         }
+    }
+}
+
+async fn unhandled_ctrl_c(app: &App) {
+    ctrl_c().await;
+    while app.handles_interrupt.get() {
+        ctrl_c().await;
     }
 }
 
@@ -205,6 +239,7 @@ fn connect(
     global: &GlobalOptions,
     command: &Command,
     environment: BTreeMap<String, String>,
+    conventions: ComposeConventions,
     terminal: &Rc<Terminal>,
 ) -> Result<App, Failure> {
     if matches!(command, Command::Compose(args) if matches!(args.command, Some(ComposeCommand::Build(_)))) {
@@ -218,6 +253,12 @@ fn connect(
         Command::Cluster(ClusterCommand::Unlock(_)) if global.master.is_empty() => target::this_machine(),
         _ => target::choose(&global.master, global.context.as_deref(), &environment)?,
     };
+    let is_local = global.master.is_empty() && target.addresses.iter().all(|address| is_socket(address));
+    let is_offline = matches!(command, Command::Compose(args)
+        if matches!(args.command, None | Some(ComposeCommand::Config(_) | ComposeCommand::Version(_))));
+    if conventions.reads_docker_settings && is_local && !is_offline {
+        entry_point::check_local_engine(&environment).map_err(Failure::Usage)?;
+    }
     let speaker = Rc::clone(terminal);
     let notice = Box::new(move |text: &str| speaker.note(&format!("skein: {text}")));
     let (timeout, notice): (_, NoticeCallback) = match command {
@@ -229,5 +270,7 @@ fn connect(
     let api = ApiClient::new(masters, global.stale);
     let context = global.context.clone();
     let folder = env::current_dir().unwrap_or_default();
-    Ok(App::new(api, Rc::clone(terminal), global.output, environment, folder, context))
+    let mut app = App::new(api, Rc::clone(terminal), global.output, environment, folder, context);
+    app.conventions = conventions;
+    Ok(app)
 }

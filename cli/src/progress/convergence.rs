@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use skein_output::{
-    instance::has_terminated,
+    instance::{has_terminated, is_ready, is_wanted, phase},
     service::{is_run, stack},
     text::{printable, shorten},
 };
-use skein_proto::v1::{ComposeDialect, Deployment, Instance, LocalVolume, ReadinessState, Service};
+use skein_proto::v1::{ComposeDialect, Deployment, Instance, LocalVolume, Phase, ReadinessState, Service};
 
 use crate::{
     failure::{UnmetGoal, UnmetGoalReason},
@@ -125,6 +125,28 @@ pub fn of_running(name: &str, generation: u64, service: &Service) -> GoalStatus 
         }
     }
     status
+}
+
+/// Whether the instance has the service's spec. A change of only the replicas gives it no new generation.
+pub fn is_current(service: &Service, one: &Instance) -> bool {
+    let is_updated = service.status.as_ref().is_some_and(|own| own.running > 0 && own.updated >= own.running);
+    one.generation >= service.generation
+        || (is_updated && matches!(phase(one), Phase::Running | Phase::Ready))
+}
+
+/// Whether each replica has started its process, which may since have exited or failed its health check.
+pub fn has_started(service: &Service, instances: &[&Instance]) -> bool {
+    let has_begun = |one: &Instance| {
+        let Some(observed) = one.observed.as_ref().filter(|_| is_current(service, one)) else { return false };
+        let has_exited = observed.exit_code.is_some() && phase(one) != Phase::Rejected;
+        has_exited || is_ready(one) || observed.process.is_some_and(|process| process.is_checked)
+    };
+    if service.job.is_some() {
+        return instances.iter().any(|one| has_begun(one));
+    }
+    let wanted: Vec<_> = instances.iter().filter(|one| is_wanted(one) && !one.lost).collect();
+    let desired = service.status.as_ref().map_or(0, |status| status.desired);
+    desired > 0 && u32::try_from(wanted.len()) == Ok(desired) && wanted.iter().all(|one| has_begun(one))
 }
 
 /// Returns the progress of a service that is being removed.

@@ -2,8 +2,10 @@
 
 mod availability;
 mod deployments;
+mod docker_compose;
 mod docker_habits;
 mod instance_names;
+mod outcomes;
 mod preparation;
 mod readiness;
 mod renewal;

@@ -1,6 +1,7 @@
 //! Describes a project's container to tools that read the Docker socket, as Docker Compose would.
 //!
-//! Invariant: pure. It omits the labels `config-hash` and `oneoff`, by which Docker Compose selects its own containers.
+//! Invariant: pure. It omits `config-hash` and `oneoff=False`, by which Docker Compose selects its own containers, and the
+//! paths of the project, in which update tools would run Docker Compose.
 //!
 //! See `docs/design/projects.md` for the rationale.
 
@@ -19,9 +20,16 @@ pub(super) fn describe(body: &mut ContainerCreateBody, config: &ContainerConfig,
         |name: &str, value: &str| labels.entry(name.to_owned()).or_insert_with(|| value.to_owned()).clone();
     let project = label(COMPOSE_LABELS[0], &config.stack);
     let service = label(COMPOSE_LABELS[1], service_key(&config.stack, &config.identity.service_name));
+    // A run inherits its service's routers under another name, and Traefik drops a router that has two definitions.
+    let is_run = is_command(config, "-run-");
+    if is_run {
+        label("com.docker.compose.oneoff", "True");
+    } else if !is_command(config, "-pre-start-") {
+        label("com.docker.compose.container-number", &config.identity.slot.max(1).to_string());
+    }
     // Docker lists the ports itself outside routed networks, and a job without a name must not receive requests.
     let is_routed = config.network.address().is_some() && body.networking_config.is_some();
-    if !is_routed || config.exposed.is_none() || is_run(config) {
+    if !is_routed || config.exposed.is_none() || is_run {
         return;
     }
     body.exposed_ports = Some(config.declared_ports.clone());
@@ -33,11 +41,11 @@ pub(super) fn describe(body: &mut ContainerCreateBody, config: &ContainerConfig,
     }
 }
 
-/// A run inherits its service's routers under another name, and Traefik drops a router that has two definitions.
-fn is_run(config: &ContainerConfig) -> bool {
+/// The masters put the `kind` of a command into the name of its job.
+fn is_command(config: &ContainerConfig, kind: &str) -> bool {
     let is_unchecked =
         config.container.healthcheck.as_ref().is_some_and(|check| check.test == HealthTest::Disabled);
-    is_unchecked && config.identity.service_name.contains("-run-")
+    is_unchecked && config.identity.service_name.contains(kind)
 }
 
 /// The labels whose value Traefik would take from `NetworkSettings.Ports`, which Docker leaves empty for a network

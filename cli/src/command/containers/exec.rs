@@ -119,14 +119,17 @@ impl ProcessArgs {
             return Err(Failure::Usage("standard input is not a terminal: omit -t".to_owned()));
         }
         let variable = |text: &String| match text.split_once('=') {
-            Some((name, value)) => (name.to_owned(), value.to_owned()),
-            None => (text.clone(), app.environment.get(text).cloned().unwrap_or_default()),
+            Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+            None => {
+                let if_unset = (!app.conventions.reads_docker_settings).then(String::new);
+                Some((text.clone(), app.environment.get(text).cloned().or(if_unset)?))
+            }
         };
         Ok(v1::ProcessOverrides {
             command: command.to_vec(),
             user: self.user.clone().unwrap_or_default(),
             working_dir: self.workdir.clone().unwrap_or_default(),
-            environment: self.env.iter().map(variable).collect(),
+            environment: self.env.iter().filter_map(variable).collect(),
         })
     }
 }

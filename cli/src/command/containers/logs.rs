@@ -13,8 +13,10 @@ use std::{num::ParseIntError, time::SystemTime};
 use clap_complete::ArgValueCompleter;
 use skein_master_state::state::means_container_id;
 use skein_output::service::name;
-use skein_proto::v1::{Service, stream_logs_request::Source};
+use skein_proto::v1::{Instance, Service, stream_logs_request::Source};
+use tokio::sync::oneshot;
 
+pub use self::printer::replica_name;
 use self::reader::LogStreamReader;
 use crate::{
     app::App,
@@ -87,6 +89,12 @@ pub struct LogOptions {
     /// A project keeps its containers, so a restart hides no output.
     #[arg(skip)]
     pub is_project: bool,
+    /// Lines start as with Docker Compose, with the replica's name in this stack.
+    #[arg(skip)]
+    pub short_names_in: Option<String>,
+    /// The containers' standard error goes to ours.
+    #[arg(skip)]
+    pub keeps_streams_apart: bool,
 }
 
 impl LogOptions {
@@ -174,6 +182,18 @@ pub async fn show_services(
     let reader =
         LogStreamReader::new(app, options, Source::Stack(stack.to_owned()), false).limited_to(services);
     app.until_stdout_closes(Box::pin(reader.run())).await
+}
+
+/// Follows these services of a stack, or all, until the logs of the instances that `last` receives have ended.
+pub async fn follow_until(
+    app: &App,
+    options: &LogOptions,
+    stack: &str,
+    services: Vec<String>,
+    last: oneshot::Receiver<Vec<Instance>>,
+) -> Result<(), Failure> {
+    let reader = LogStreamReader::new(app, options, Source::Stack(stack.to_owned()), false);
+    app.until_stdout_closes(Box::pin(reader.limited_to(services).ending_with(last).run())).await
 }
 
 /// Returns the latest run of a scheduled job, because the job's output is the output of its runs.

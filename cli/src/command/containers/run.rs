@@ -1,7 +1,7 @@
 //! `skein run`: runs a one-off command in a new container with the settings of a service.
 //!
 //! Invariant: the container starts only after this process has attached to it, so output is complete and unchanged.
-//! Unless detached, the job is removed however the command ends. If this process is killed, the agent stops the
+//! Unless detached or kept, the job is removed however the command ends. If this process is killed, the agent stops the
 //! container and the masters remove the job later.
 
 use std::{convert::Infallible, time::Duration};
@@ -86,7 +86,7 @@ pub async fn run(app: &App, args: RunArgs) -> Result<(), Failure> {
     if args.options.detach {
         return app.print_done(&job, &format!("{0} started\nnext: skein logs -f {0}", name(&job)));
     }
-    follow(app, &job, &args.options).await
+    follow(app, &job, &args.options, false).await
 }
 
 impl RunOptions {
@@ -111,12 +111,34 @@ pub async fn start(app: &App, request: v1::RunOneOffRequest) -> Result<Service, 
     response.run.ok_or_else(|| Failure::Failed("the master's response has no run".to_owned()))
 }
 
-/// Attaches to the job's command, and removes the job afterward.
-pub async fn follow(app: &App, job: &Service, args: &RunOptions) -> Result<(), Failure> {
+/// Returns the ID of the container once its process has started; `None` = the job is still waiting.
+pub async fn wait_until_started(
+    app: &App,
+    job: &Service,
+    args: &RunOptions,
+) -> Result<Option<String>, Failure> {
+    match timeout(args.wait_timeout, wait_for(app, job, |one| phase(one) > Phase::Starting)).await {
+        Ok(Ok(instance)) if phase(&instance) == Phase::Rejected => outcome(&instance).map(|()| None),
+        Ok(Ok(instance)) => Ok(instance.observed.map(|observed| observed.container_id)),
+        // With --rm, a short command is already gone.
+        Ok(Err(failure)) if failure.is_not_found() && args.rm => Ok(None),
+        Ok(Err(failure)) => Err(failure),
+        Err(_) => {
+            app.terminal.print_stderr(&format!("warning: {} has not started yet", name(job)));
+            Ok(None)
+        }
+    }
+}
+
+/// Attaches to the job's command, and removes the job afterward, unless it `stays` and the command has exited.
+pub async fn follow(app: &App, job: &Service, args: &RunOptions, stays: bool) -> Result<(), Failure> {
     let name = name(job);
     let mut keep = false;
     let result = tokio::select! {
-        result = attend(app, job, args, &mut keep) => result,
+        result = attend(app, job, args, &mut keep) => {
+            keep |= stays && matches!(result, Ok(()) | Err(Failure::Command(_)));
+            result
+        }
         Ok(()) = tokio::signal::ctrl_c() => Err(Failure::Command(130)),
         code = exec::termination_signal() => Err(Failure::Command(code)),
     };

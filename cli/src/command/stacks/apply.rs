@@ -216,6 +216,15 @@ pub(super) async fn wait(
     options: &DeploymentOptions,
 ) -> Result<(), Failure> {
     deployment::wait(app, started, &options.wait).await?;
+    check_result(app, stack, options).await
+}
+
+/// Checks the files and the certificates of services that are ready.
+pub(super) async fn check_result(
+    app: &App,
+    stack: &Stack,
+    options: &DeploymentOptions,
+) -> Result<(), Failure> {
     if !options.wait.detach {
         Box::pin(transfer::check_source_files(app, stack)).await?;
     }

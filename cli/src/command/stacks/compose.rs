@@ -14,6 +14,8 @@ mod inspect;
 mod lifecycle;
 mod logs;
 mod one_off;
+mod orphans;
+mod outcome;
 mod ps;
 mod pull;
 mod snapshot;
@@ -26,6 +28,7 @@ use std::slice;
 
 use clap::Args as _;
 
+pub use self::version::INTERFACE_VERSION;
 use self::{
     lifecycle::pause,
     up::{UpArgs, watch},
@@ -77,7 +80,7 @@ struct CosmeticArgs {
     ansi: Option<String>,
     #[arg(long, hide = true, value_parser = ["auto", "tty", "plain", "quiet"])]
     progress: Option<String>,
-    #[arg(long, hide = true, aliases = ["all-resources", "no-ansi"])]
+    #[arg(long, hide = true, aliases = ["all-resources", "no-ansi", "verbose"])]
     compatibility: bool,
 }
 
@@ -231,7 +234,13 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         let services = if keys.is_empty() { String::new() } else { format!("{} in ", keys.join(", ")) };
         return app.report(&format!("would {action} {services}project {}\n", project.stack));
     }
-    let up = async |args| Box::pin(up::run(app, &project().await?, &args, dry_run)).await;
+    if app.conventions.has_docker_output && !matches!(command, ComposeCommand::Wait(_)) {
+        app.report_to_stderr();
+    }
+    let up = async |args: UpArgs| {
+        let project = project().await?;
+        Box::pin(up::run(app, &project, &args.with_variables(app, &project), dry_run)).await
+    };
     match command {
         ComposeCommand::Up(args) => up(args).await,
         ComposeCommand::Create(args) => up(UpArgs::for_create(args)).await,
@@ -239,7 +248,11 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Rollback(args) => {
             Box::pin(history::rollback(app, project().await?.stack, args, dry_run)).await
         }
-        ComposeCommand::Down(args) => Box::pin(lifecycle::down(app, &project().await?, &args)).await,
+        ComposeCommand::Down(mut args) => {
+            let project = project().await?;
+            args.remove_orphans |= orphans::are_removed_by_default(app, &project);
+            Box::pin(lifecycle::down(app, &project, &args)).await
+        }
         ComposeCommand::Restart(args) => Box::pin(lifecycle::restart(app, &project().await?, &args)).await,
         ComposeCommand::Stop(args) => {
             Box::pin(lifecycle::stop(app, &project().await?, &args.names, args.timeout)).await

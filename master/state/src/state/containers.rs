@@ -13,11 +13,15 @@ use crate::{Capability, workloads::lifecycle::StopPhase};
 
 impl Service {
     /// Whether its containers get [`skein_common::service::ServiceSpec::container_name`]. A run inherits the label of its
-    /// service, which counts only if it is the name that a user has given the run.
+    /// service, which counts only if it is the name that a user has given the run, or ends as the run's name does.
     pub(crate) fn has_container_name(&self) -> bool {
         match self.owner {
             None => self.spec.container.is_kept(),
-            Some(_) => self.spec.name.ends_with(&format!("-run-{}", self.spec.container_name(1))),
+            Some(_) => {
+                let name = self.spec.container_name(1);
+                let end = name.rsplit_once("-run-").map_or(&*name, |(_, end)| end);
+                [&*name, end].iter().any(|end| self.spec.name.ends_with(&format!("-run-{end}")))
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Formats log lines.
 
+use skein_common::service::service_key;
 use skein_output::{self as output, OutputFormat, text};
 use skein_proto::v1::{LogStream, StreamLogsResponse};
 
@@ -31,14 +32,23 @@ impl<'a> LogPrinter<'a> {
             OutputFormat::Json => output::json::of_message("StreamLogsResponse", message).to_string(),
             _ => self.line(message),
         };
+        if self.args.keeps_streams_apart && message.stream() == LogStream::Stderr {
+            self.app.terminal.print_stderr(&line);
+            return Ok(());
+        }
         Ok(self.app.terminal.print_line(&line)?)
     }
 
     fn line(&mut self, message: &StreamLogsResponse) -> String {
         let mut line = String::new();
         if !self.args.no_prefix {
-            let mark = if message.stream() == LogStream::Stderr { '!' } else { '|' };
-            let writer = instance_label(message, self.args.reads_archives());
+            let (writer, mark) = match &self.args.short_names_in {
+                Some(stack) => (format!("{} ", replica_name(stack, &message.instance_name)), '|'),
+                None => (
+                    instance_label(message, self.args.reads_archives()),
+                    if message.stream() == LogStream::Stderr { '!' } else { '|' },
+                ),
+            };
             self.prefix_width = self.prefix_width.max(writer.chars().count());
             let prefix = format!("{writer:width$} {mark} ", width = self.prefix_width);
             line.push_str(&match &mut self.coloured {
@@ -59,6 +69,12 @@ impl<'a> LogPrinter<'a> {
         });
         line
     }
+}
+
+/// Turns `shop_web.3` into `web-3`.
+pub fn replica_name(stack: &str, instance: &str) -> String {
+    let name = service_key(stack, instance);
+    name.rsplit_once('.').map_or_else(|| name.to_owned(), |(service, slot)| format!("{service}-{slot}"))
 }
 
 /// Returns the instance and its attempt, such as `shop_web.3 #2`. Several exited instances can have the same name, so

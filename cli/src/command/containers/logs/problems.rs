@@ -47,6 +47,10 @@ impl LogProblems {
         self.reported.insert(text.clone()).then_some(text)
     }
 
+    pub fn is_interrupted(&self, node: &str) -> bool {
+        self.interrupted.contains(node)
+    }
+
     pub fn failure(&self) -> Option<Failure> {
         let names: Vec<&str> = self.incomplete.iter().map(String::as_str).collect();
         (!names.is_empty())

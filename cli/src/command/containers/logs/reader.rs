@@ -3,14 +3,19 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::future::OptionFuture;
 use skein_output::text::printable;
 use skein_proto::{
     convert::timestamp_to_wire,
     v1::{
-        LogCursor, LogMark, LogProgress, StreamLogsRequest, StreamLogsResponse, stream_logs_request::Source,
+        Instance, LogCursor, LogMark, LogProgress, StreamLogsRequest, StreamLogsResponse,
+        stream_logs_request::Source,
     },
 };
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until},
+};
 use tonic::{Code, Status, Streaming};
 
 use super::{LogOptions, overlap::Overlap, printer::LogPrinter, problems::LogProblems};
@@ -46,6 +51,10 @@ pub struct LogStreamReader<'a> {
     has_restarted: bool,
     /// The result if no line is found.
     if_empty: Option<Failure>,
+    /// Receives `last`.
+    ending: Option<oneshot::Receiver<Vec<Instance>>>,
+    /// A followed stream ends with the logs of these instances, which have terminated.
+    last: Option<Vec<Instance>>,
 }
 
 impl<'a> LogStreamReader<'a> {
@@ -74,11 +83,27 @@ impl<'a> LogStreamReader<'a> {
             retry: None,
             has_restarted: false,
             if_empty: None,
+            ending: None,
+            last: None,
         }
     }
 
     pub fn failing_if_empty(self, failure: Failure) -> Self {
         Self { if_empty: Some(failure), ..self }
+    }
+
+    pub fn ending_with(self, last: oneshot::Receiver<Vec<Instance>>) -> Self {
+        Self { ending: Some(last), ..self }
+    }
+
+    /// The log of an unreachable node is not awaited. That has been reported.
+    fn has_read_last(&self) -> bool {
+        let is_read = |one: &Instance| {
+            let has_ended =
+                self.revision >= Some(one.created_revision) && !self.cursors.contains_key(&one.id);
+            has_ended || self.problems.is_interrupted(&one.node_name)
+        };
+        self.last.as_ref().is_some_and(|last| last.iter().all(is_read))
     }
 
     /// Reads only these services of the stack.
@@ -100,6 +125,8 @@ impl<'a> LogStreamReader<'a> {
                         Err(status) => StreamEnd::Failed(status),
                     };
                     let status = match end {
+                        // The result is that of the containers, even if lines are missing.
+                        StreamEnd::Complete if self.last.is_some() => return Ok(()),
                         StreamEnd::Complete => return self.finish(),
                         StreamEnd::Reopen => continue,
                         StreamEnd::Failed(status) if is_transient(status.code()) => status,
@@ -130,8 +157,20 @@ impl<'a> LogStreamReader<'a> {
     async fn read(&mut self, mut stream: Streaming<StreamLogsResponse>) -> Result<StreamEnd, Failure> {
         let (mut has_positions, mut reopen_at) = (false, None);
         loop {
+            if self.has_read_last() {
+                return Ok(StreamEnd::Complete);
+            }
+            // Without positions, only a stream that is not followed has an end.
+            if self.last.is_some() && self.request.follow && self.revision.is_none() {
+                self.request.follow = false;
+                return Ok(StreamEnd::Reopen);
+            }
             let next = tokio::select! {
                 biased;
+                Some(last) = OptionFuture::from(self.ending.as_mut()) => {
+                    (self.ending, self.last) = (None, Some(last.unwrap_or_default()));
+                    continue;
+                }
                 next = stream.message() => next,
                 () = sleep_until(reopen_at.unwrap_or_else(Instant::now)), if reopen_at.is_some() => {
                     return Ok(StreamEnd::Reopen);

@@ -6,11 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use skein_compose::STACK_LABEL;
 use skein_output::{instance, service::name};
 use skein_proto::v1::{self, Instance, exec_start::ConnectTo};
 use tokio::{io::empty, time::sleep};
 
-use super::{format, ps};
+use super::{deploy, format, orphans, ps};
 use crate::{
     app::App,
     command::containers::{
@@ -39,8 +40,9 @@ pub struct ReplicaArgs {
 #[derive(Debug, clap::Args)]
 pub struct TerminalArgs {
     /// Do not allocate a pseudo-terminal
-    #[arg(long, short = 'T', alias = "no-TTY")]
-    no_tty: bool,
+    #[arg(long, short = 'T', alias = "no-TTY", num_args = 0..=1, require_equals = true, value_name = "BOOL")]
+    #[arg(default_missing_value = "true", hide_possible_values = true)]
+    no_tty: Option<bool>,
 }
 
 /// Run a command in a running container
@@ -119,8 +121,8 @@ impl CpArgs {
 impl TerminalArgs {
     pub fn connect(&self, process: &mut exec::ProcessArgs) {
         process.interactive = true;
-        process.tty =
-            !self.no_tty && (process.tty || (io::stdin().is_terminal() && io::stdout().is_terminal()));
+        let is_wanted = process.tty || (io::stdin().is_terminal() && io::stdout().is_terminal());
+        process.tty = self.no_tty.map_or(is_wanted, |no_tty| !no_tty);
     }
 }
 
@@ -158,7 +160,16 @@ pub async fn all_of(app: &App, project: &Project, keys: &[String]) -> Result<Vec
 
 pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<(), Failure> {
     let ExecArgs { replica, command, detach, mut process, terminal } = args;
-    let target = replica.target(project);
+    let mut target = replica.target(project);
+    if app.conventions.keeps_runs && replica.index.is_none() {
+        let all = app.api.services(&[(STACK_LABEL, &project.stack)]).await?;
+        let is_running = |one: &v1::Service| one.status.as_ref().is_some_and(|status| status.running > 0);
+        let idle = deploy::find(&all, &target).filter(|one| !is_running(one));
+        let mut commands = all.iter().filter(|one| orphans::is_command(one) && is_running(one));
+        target = commands
+            .find(|run| idle.is_some_and(|one| one.id == run.owner_id))
+            .map_or(target, |run| run.id.clone());
+    }
     if !detach {
         terminal.connect(&mut process);
         return exec::run(app, exec::ExecArgs { target, command, process }).await;
@@ -211,8 +222,11 @@ fn replicas_for_copy<'a>(
     if found.is_empty() { Err(not_running(key, index)) } else { Ok(found) }
 }
 
-/// `create` only stores a definition, so the first copy creates the containers. Reports what delays or prevents that.
-async fn create_missing(app: &App, project: &Project, service: &v1::Service) -> Result<(), Failure> {
+/// Creates the containers that a stopped service lacks. Reports what delays or prevents that.
+pub async fn create_missing(app: &App, project: &Project, service: &v1::Service) -> Result<(), Failure> {
+    if !service.stopped {
+        return Ok(());
+    }
     app.api.create_containers(&project.stack, name(service)).await?;
     let (mut shown, began) = (String::new(), Instant::now());
     loop {
@@ -236,8 +250,7 @@ async fn create_missing(app: &App, project: &Project, service: &v1::Service) -> 
 pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failure> {
     let locations = async |text: &str, most: usize| match CopyLocation::parse(text) {
         CopyLocation::Container { target, path } => {
-            for service in project.existing(app, &[target.to_owned()]).await?.iter().filter(|one| one.stopped)
-            {
+            for service in &project.existing(app, &[target.to_owned()]).await? {
                 Box::pin(create_missing(app, project, service)).await?;
             }
             let all = all_of(app, project, &[target.to_owned()]).await?;

@@ -18,7 +18,7 @@ use skein_compose::{
     stack::image_pins::{ResolveWhen, pinned_name},
 };
 use skein_master_state::Capability;
-use skein_output::service::{is_run, name, state};
+use skein_output::service::{name, state};
 use skein_proto::v1::{
     DeployStackRequest, Deployment, JobPhase, JobRun, RenewalOptions, RestartDependency, RunState, Service,
 };
@@ -247,23 +247,6 @@ async fn preview_images(
         build == BuildWhen::Always || (build == BuildWhen::Missing && (is_missing || is_forced))
     };
     images::build(app, stack, is_due, true).await
-}
-
-/// The deployed services that the files lack.
-pub fn orphans(stack: &Stack, known: &[Service]) -> Vec<Service> {
-    let mut listed = stack.kept_names();
-    listed.extend(stack.services.iter().map(|service| service.spec.name.clone()));
-    known.iter().filter(|one| !is_run(one) && listed.iter().all(|own| own != name(one))).cloned().collect()
-}
-
-pub fn report_orphans(app: &App, stack: &Stack, known: &[Service]) {
-    let orphans = orphans(stack, known);
-    if !orphans.is_empty() {
-        app.terminal.note(&format!(
-            "{} is no longer in the files: add --remove-orphans to remove it",
-            Vec::from_iter(orphans.iter().map(name)).join(", ")
-        ));
-    }
 }
 
 /// The services that `create` leaves stopped: all but the running ones that keep their containers.

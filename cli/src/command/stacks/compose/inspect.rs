@@ -73,13 +73,16 @@ pub async fn ls(app: &App, args: &ProjectListArgs) -> Result<(), Failure> {
     let services = app.api.services(&[(STACK_LABEL, "")]).await?;
     let mut stacks = StackSummary::of(&services);
     stacks.retain(|one| args.filter.as_ref().is_none_or(|text| one.name.contains(text)));
+    let running = |summary: &StackSummary| {
+        let own = services.iter().filter(|one| !is_run(one) && stack(one) == Some(&summary.name));
+        own.filter_map(|one| one.status.as_ref()).map(|status| status.running).sum::<u32>()
+    };
+    stacks.retain(|one| args.all || !app.conventions.has_docker_output || running(one) > 0);
     if args.format != "json" || app.terminal.quiet {
         return app.print_list(&stacks);
     }
     let row = |summary: &StackSummary| {
-        let own = services.iter().filter(|one| !is_run(one) && stack(one) == Some(&summary.name));
-        let status = match own.filter_map(|one| one.status.as_ref()).map(|status| status.running).sum::<u32>()
-        {
+        let status = match running(summary) {
             0 => format!("exited({})", summary.services),
             running => format!("running({running})"),
         };

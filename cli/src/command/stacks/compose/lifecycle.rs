@@ -166,6 +166,10 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     let mut keys = args.names.clone();
     if !args.no_deps && project.has_files() {
         keys.extend(dependents(&project.read_quietly(&keys)?, &keys));
+    } else if !args.no_deps
+        && let Ok(Some(stack)) = project.read_deployed(app).await
+    {
+        keys.extend(dependents(&stack, &keys));
     }
     let keys = with_sidecars(app, project, &keys).await?;
     let (mut stack, services) = selection(app, project, &keys, false).await?;
@@ -228,7 +232,7 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
     };
     let mut built = Vec::new();
     if args.volumes || args.rmi.is_some() {
-        let stack = project.read(app, &args.names, false)?;
+        let stack = Box::pin(declared(app, project, &args.names)).await?;
         let loses_image = |service: &&StackService| match args.rmi {
             Some(RemovedImages::Local) => service.build.as_ref().is_some_and(|build| build.is_unnamed),
             which => which.is_some(),
@@ -269,6 +273,21 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
     let (before, kept) = before.zip(pushed().await).unwrap_or_default();
     remove_local_images(app, built, &before, &kept).await;
     Ok(())
+}
+
+/// These services, or all, as the files declare them. Without files, the deployment does.
+async fn declared(app: &App, project: &Project, keys: &[String]) -> Result<Stack, Failure> {
+    if project.has_files() {
+        return project.read(app, keys, false);
+    }
+    let Some(mut stack) = project.read_deployed(app).await? else {
+        app.terminal.note("without a file or a deployment, volumes and images stay: see skein volume ls");
+        return Ok(Stack::without_files(&project.stack));
+    };
+    if !keys.is_empty() {
+        stack.select(keys, false);
+    }
+    Ok(stack)
 }
 
 /// If this computer is a node, its Docker also has a tag for each pushed image.

@@ -1,6 +1,7 @@
 //! `skein compose logs`.
 
 use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
+use skein_output::service::name;
 use skein_proto::v1::stream_logs_request::Source;
 
 use super::deploy::find;
@@ -25,12 +26,17 @@ pub struct LogsArgs {
     options: LogOptions,
 }
 
+pub fn options_for(app: &App, project: &Project, options: LogOptions) -> LogOptions {
+    let short_names_in = app.conventions.has_docker_output.then(|| project.stack.clone());
+    LogOptions { is_project: true, short_names_in, ..options }
+}
+
 pub async fn run(
     app: &App,
     project: &Project,
     LogsArgs { names, index, options }: LogsArgs,
 ) -> Result<(), Failure> {
-    let options = LogOptions { is_project: true, ..options };
+    let options = options_for(app, project, options);
     match (index, names.as_slice()) {
         (None, _) => show(app, project, &names, &options).await,
         (Some(index), [key]) => {
@@ -44,12 +50,7 @@ pub async fn run(
     }
 }
 
-pub async fn show(
-    app: &App,
-    project: &Project,
-    keys: &[String],
-    options: &LogOptions,
-) -> Result<(), Failure> {
+async fn show(app: &App, project: &Project, keys: &[String], options: &LogOptions) -> Result<(), Failure> {
     let deployed = project.existing(app, if options.reads_archives() { &[] } else { keys }).await?;
     let show = async |name: &str, source, exists| match exists {
         true => logs::show(app, options, source, options.previous).await,
@@ -61,6 +62,14 @@ pub async fn show(
         }
         false => Ok(()),
     };
+    // The kept containers of earlier runs would bury the output of the services.
+    if keys.is_empty()
+        && app.conventions.keeps_runs
+        && !(options.follow || options.reads_archives() || deployed.is_empty())
+    {
+        let names = deployed.iter().map(|one| name(one).to_owned()).collect();
+        return logs::show_services(app, options, &project.stack, names).await;
+    }
     if keys.is_empty() {
         return show(&project.stack, Source::Stack(project.stack.clone()), !deployed.is_empty()).await;
     }

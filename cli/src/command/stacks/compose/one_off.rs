@@ -23,7 +23,7 @@ use super::{
     containers::TerminalArgs,
     deploy::{self, DeployArgs, find},
     lifecycle::pause,
-    pull,
+    orphans, outcome, pull,
 };
 use crate::{
     app::App,
@@ -41,6 +41,10 @@ use crate::{
 
 /// How often the deployment is tried while others change the project.
 const MAX_ATTEMPTS: u32 = 5;
+/// How long the container of a command without `--rm` stays. Without a limit, a cron job would fill the cluster's state.
+const KEPT_FOR: Duration = Duration::from_hours(7 * 24);
+/// The longest name of a service that leaves room for `-run-` and six digits.
+const MAX_OWNER_NAME: usize = 52;
 
 /// Start a service's dependencies, and run a command in a new container of the service
 ///
@@ -96,7 +100,7 @@ impl OneOffArgs {
     }
 
     /// The spec that the masters receive.
-    fn job(&self, service: &ServiceSpec) -> ServiceSpec {
+    fn job(&self, app: &App, service: &ServiceSpec) -> ServiceSpec {
         let mut job = ServiceSpec { sizing: None, ..OneOff::default().job(service) };
         job.labels.extend(self.name.clone().map(|name| (CONTAINER_NAME_LABEL.to_owned(), name)));
         job.labels.extend(self.use_aliases.then(|| (USE_ALIASES_LABEL.to_owned(), "true".to_owned())));
@@ -111,10 +115,18 @@ impl OneOffArgs {
             .filter(|one| !self.no_deps && one.condition != DependencyCondition::Started);
         job.depends_on = awaited.cloned().collect();
         // A finished run would keep its name and its ports.
-        if self.options.detach && self.options.rm && (self.name.is_some() || self.overrides.publishes()) {
+        let is_in_the_way = self.name.is_some() || self.overrides.publishes() || app.conventions.keeps_runs;
+        if self.options.detach && self.options.rm && is_in_the_way {
             job.job.ttl_after_finished = Some(Duration::from_secs(1));
+        } else if self.is_kept(app) {
+            job.job.ttl_after_finished = Some(KEPT_FOR);
         }
         job
+    }
+
+    /// A finished run would keep its ports from the next one.
+    const fn is_kept(&self, app: &App) -> bool {
+        app.conventions.keeps_runs && !self.options.rm && !self.overrides.publishes()
     }
 
     /// The keys of the services that must be deployed before the command can run.
@@ -153,6 +165,7 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
     if !args.options.detach {
         args.terminal.connect(&mut args.options.process);
     }
+    args.remove_orphans |= orphans::are_removed_by_default(app, &project);
     let variables = project.variables();
     args.options.process.env.retain_mut(|text| {
         text.contains('=')
@@ -162,7 +175,7 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
         add_variables(&app.folder.join(file), &mut args.options.process.env)
             .map_err(|reason| Failure::Usage(format!("cannot read {}: {reason}", file.display())))?;
     }
-    let request = RunOneOffRequest {
+    let mut request = RunOneOffRequest {
         entrypoint: args.options.entrypoint.as_deref().map(split).transpose()?.unwrap_or_default(),
         name: args.name.clone().unwrap_or_default(),
         accept_storage_change: args.accept_storage_change,
@@ -175,17 +188,30 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
         Ok(()) = tokio::signal::ctrl_c() => return Err(Failure::Command(130)),
     };
     let note = prepared.note.take();
+    if app.conventions.keeps_runs && request.name.is_empty() && prepared.spec.name.len() <= MAX_OWNER_NAME {
+        request.name = format!("{:06x}", rand::random::<u32>() >> 8);
+        let name = format!("{}-{}-run-{}", prepared.spec.stack(), args.words[0], request.name);
+        prepared.spec.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name);
+    }
     let job = Box::pin(start(app, prepared, request)).await?;
     let result = if args.options.detach {
-        app.terminal.print_line(name(&job)).map_err(Failure::from)
+        Box::pin(print_when_started(app, &job, &args)).await
     } else {
-        Box::pin(run::follow(app, &job, &args.options)).await
+        Box::pin(run::follow(app, &job, &args.options, args.is_kept(app))).await
     };
     // A command that exits with an error may also have written files.
     if let Some(note) = note.filter(|_| matches!(result, Ok(()) | Err(Failure::Command(_)))) {
         app.terminal.note(&note);
     }
     result
+}
+
+async fn print_when_started(app: &App, job: &Service, args: &OneOffArgs) -> Result<(), Failure> {
+    app.handles_interrupt.set(false);
+    app.on_interrupt(format!("no longer waiting; {} starts in the background", name(job)));
+    let id = run::wait_until_started(app, job, &args.options).await?;
+    let id = id.filter(|id| app.conventions.keeps_runs && !id.is_empty());
+    Ok(app.terminal.print_line(id.as_deref().unwrap_or(name(job)))?)
 }
 
 /// Adds the file's variables that are not yet among the `NAME=VALUE` pairs.
@@ -242,6 +268,10 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         stack.services.iter().any(|own| own.spec.name == one.service_name && own.key != args.words[0])
     });
     pause::reject_start(&project, &paused)?;
+    if app.conventions.keeps_runs {
+        let known = app.api.services(&[(STACK_LABEL, &project.stack)]).await?;
+        orphans::settle(app, &project, &stack, &known, args.remove_orphans, false).await?;
+    }
     let is_in_place = args.overrides.has_mounts()
         && Box::pin(transfer::writes_in_place(app, &stack, &deployed, &project.service_name(&args.words[0])))
             .await?;
@@ -259,7 +289,7 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         build: args.build,
         is_for_run: true,
         pull: args.pull.clone(),
-        remove_orphans: args.remove_orphans && !deploy::orphans(&stack, &deployed).is_empty(),
+        remove_orphans: args.remove_orphans && !orphans::services(&stack, &deployed).is_empty(),
         accept_storage_change: args.accept_storage_change,
         ..DeployArgs::default()
     };
@@ -278,7 +308,7 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         spec = ServiceSpec { labels, ..args.overrides.spec_in(app, &overridden, &args.words[0]).await? };
         spec.container.image = image;
     }
-    let spec = args.job(&spec);
+    let spec = args.job(app, &spec);
     let (mut has_new_secrets, mut attempts) = (false, 1);
     let (part, options, started) = loop {
         // A build can take minutes, in which somebody else may have started these services.
@@ -303,7 +333,7 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         }
     };
     if let Some(started) = started {
-        apply::wait(app, &part, &started, &options).await?;
+        outcome::wait(app, &part, &started, &options).await?;
     }
     let note = transfer::remote_writes_notice(&stack, &args.words[0], &spec);
     Ok(PreparedRun { spec, external_volumes: part.external_volumes, has_new_secrets, note })

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde_json::{Value, json};
 use skein_common::{
     instance::InstanceCause,
-    service::{PortPublishing, ServiceSpec},
+    service::{PortPublishing, PortSpec, ServiceSpec},
 };
 use skein_compose::{STACK_LABEL, stack::image_pins::pinned_name};
 use skein_master_state::Capability;
@@ -20,7 +20,9 @@ use skein_output::{
 use skein_proto::v1::{Instance, Observed, Phase, RunState, Service};
 
 use super::format;
-use crate::{app::App, failure::Failure, images::spec_of, project::Project};
+use crate::{
+    app::App, docker_compat::entry_point::docker_setting, failure::Failure, images::spec_of, project::Project,
+};
 
 const STATES: [&str; 8] =
     ["created", "running", "restarting", "exited", "unknown", "paused", "removing", "dead"];
@@ -45,9 +47,9 @@ pub struct PsArgs {
     /// Like --status
     #[arg(long, value_name = "status=STATE", value_parser = parse_filter)]
     filter: Vec<String>,
-    /// table, json (one object per line), or a template such as '{{.Service}} {{.State}}'
-    #[arg(long, default_value = "table")]
-    format: String,
+    /// table, json (one object per line), or a template such as '{{.Service}} {{.State}}' [default: table]
+    #[arg(long)]
+    format: Option<String>,
     #[arg(long, hide = true, alias = "orphans")]
     no_trunc: bool,
 }
@@ -72,7 +74,7 @@ pub async fn run(app: &App, project: &Project, args: &PsArgs) -> Result<(), Fail
                 states => states.contains(&state(one)),
             });
             keys.extend(found.first().map(|_| key));
-            rows.extend(found.iter().map(|one| row(project, key, service, one)));
+            rows.extend(found.iter().map(|one| row(app, project, key, service, one)));
             instances.extend(found);
         }
     }
@@ -90,7 +92,12 @@ pub async fn run(app: &App, project: &Project, args: &PsArgs) -> Result<(), Fail
     if app.terminal.quiet || app.format != OutputFormat::Table {
         return app.print_list(&instances);
     }
-    Ok(app.terminal.print(&format::render(&args.format, &COLUMNS, &rows)?)?)
+    let render = |format: &str| format::render(format, &COLUMNS, &rows);
+    // The setting is also meant for `docker ps`, and may name fields that a cluster lacks.
+    let preferred = (args.format.is_none() && app.conventions.reads_docker_settings)
+        .then(|| render(&docker_setting(&app.environment, "psFormat")?).ok());
+    let text = preferred.flatten().map_or_else(|| render(args.format.as_deref().unwrap_or("table")), Ok)?;
+    Ok(app.terminal.print(&text)?)
 }
 
 /// The instances that Docker would list. A stopped or completed service without any gets one without an ID.
@@ -138,8 +145,13 @@ pub fn is_up(one: &Instance) -> bool {
     matches!(state(one), "running" | "paused")
 }
 
+/// The code of the last exit.
+pub fn exit_code(one: &Instance) -> Option<i64> {
+    one.observed.as_ref()?.exit_code
+}
+
 /// A container without a check is never healthy. Only the agent knows whether the image has one.
-fn health(one: &Instance, spec: Option<&ServiceSpec>) -> &'static str {
+pub fn health(one: &Instance, spec: Option<&ServiceSpec>) -> &'static str {
     let is_declared = || spec.is_some_and(|spec| spec.container.has_readiness_check());
     let process = one.observed.as_ref().and_then(|observed| observed.process);
     let is_checked = process.map_or_else(is_declared, |process| process.is_checked);
@@ -202,7 +214,29 @@ pub fn container_name(service: &Service, one: &Instance) -> String {
     spec.map_or_else(|| one.name.clone(), |spec| spec.container_name(one.slot))
 }
 
-fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value {
+/// Each port for the column `Ports`, and for the field `Publishers`.
+fn port_cells(spec: &ServiceSpec, slot: u32, with_exposed: bool) -> Vec<(String, Value)> {
+    let cell = |text: String, address: String, target: u16, published: u16, protocol: &str| {
+        (
+            text,
+            json!({ "URL": address, "TargetPort": target, "PublishedPort": published, "Protocol": protocol }),
+        )
+    };
+    let exposed =
+        spec.ports.iter().filter(|one| with_exposed && one.publish == PortPublishing::Ingress { port: None });
+    let exposed = exposed.map(|PortSpec { container_port, protocol, .. }| {
+        cell(format!("{container_port}/{protocol}"), String::new(), *container_port, 0, &protocol.to_string())
+    });
+    let published = published_ports(spec, slot).into_iter().map(
+        |PublishedPort { address, published, target, protocol }| {
+            let text = format!("{}->{target}/{protocol}", SocketAddr::new(address, published));
+            cell(text, address.to_string(), target, published, &protocol)
+        },
+    );
+    exposed.chain(published).collect()
+}
+
+fn row(app: &App, project: &Project, key: &str, service: &Service, one: &Instance) -> Value {
     let (spec, observed) = (spec_of(service), one.observed.clone().unwrap_or_default());
     let started_at = observed.process.and_then(|process| process.started_at).or(observed.at);
     let (state, health, since) =
@@ -226,12 +260,11 @@ fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value
         )
     });
     let status = if uses_snapshot { format!("{status} (snapshot)") } else { status };
-    let ports =
-        spec.as_ref().filter(|_| is_up(one)).map(|spec| published_ports(spec, one.slot)).unwrap_or_default();
-    let (listed, publishers): (Vec<_>, Vec<_>) = ports.iter().map(|PublishedPort { address, published, target, protocol }| (
-        format!("{}->{target}/{protocol}", SocketAddr::new(*address, *published)),
-        json!({ "URL": address, "TargetPort": target, "PublishedPort": published, "Protocol": protocol }),
-    )).unzip();
+    let (listed, publishers): (Vec<_>, Vec<_>) = spec
+        .iter()
+        .filter(|_| is_up(one))
+        .flat_map(|spec| port_cells(spec, one.slot, app.conventions.has_docker_output))
+        .unzip();
     let name = container_name(service, one);
     json!({
         "ID": observed.container_id,

@@ -1,52 +1,40 @@
 //! `skein compose up`, `create` and `scale`: deploy a project, and optionally stay attached to it.
 //!
-//! Invariant: leaving `up` changes nothing in the cluster, unless the user asked it to stop the services.
+//! Invariant: leaving `up` changes nothing in the cluster, unless a flag or the conventions say that it stops the services.
 
+mod attached;
 mod connectivity;
 mod no_recreate;
+mod signals;
 pub mod watch;
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
+use futures_util::future::try_join_all;
 use skein_common::service::RestartCondition;
 use skein_compose::Stack;
-use skein_output::{
-    instance::{has_terminated, is_wanted},
-    service::{name, state},
-};
-use skein_proto::v1::{Deployment, Instance, RunState, Service};
-use tokio::time::sleep;
+use skein_proto::v1::{Deployment, Service};
 
-use self::no_recreate::KeptServices;
+use self::{attached::AttachedUp, no_recreate::KeptServices};
 use super::{
-    activity::is_active,
+    containers,
     deploy::{self, DeployArgs, find},
-    lifecycle::{self, pause},
-    logs, ps,
+    lifecycle::pause,
+    logs, orphans, outcome,
 };
 use crate::{
     app::App,
     command::{
-        containers::{exec, logs::LogOptions},
-        monitoring::explain::availability,
-        stacks::apply::{self, DeploymentOptions},
-        workloads::service::parse_scale,
+        monitoring::explain::availability, stacks::apply::DeploymentOptions, workloads::service::parse_scale,
     },
     failure::Failure,
     progress::{self, WaitArgs, WaitGoal},
     project::Project,
-    restart::has_exited,
     stop_timeout::StopTimeout,
 };
 
 /// Edits are not applied during a wait, and may be what a service needs to become ready.
 const WATCH_WAIT_SECONDS: u32 = 30;
-const POLL: Duration = Duration::from_millis(300);
-/// Time for the last lines of a container to arrive.
-const LAST_LINES: Duration = Duration::from_secs(1);
 
 /// Build, send and start the project's services
 ///
@@ -150,6 +138,11 @@ impl UpArgs {
         }
     }
 
+    pub fn with_variables(mut self, app: &App, project: &Project) -> Self {
+        self.deploy.remove_orphans |= orphans::are_removed_by_default(app, project);
+        self
+    }
+
     /// Watches without showing logs.
     fn for_watch(names: Vec<String>) -> Self {
         Self {
@@ -176,7 +169,7 @@ impl UpArgs {
         Self { deploy, detach: true, wait_timeout, rollback_on_failure, timeout, ..Self::default() }
     }
 
-    fn options(&self) -> DeploymentOptions {
+    fn options(&self, app: &App) -> DeploymentOptions {
         let limit =
             |seconds: u64| u32::try_from(seconds).ok().filter(|seconds| *seconds > 0).unwrap_or(u32::MAX);
         DeploymentOptions {
@@ -189,7 +182,9 @@ impl UpArgs {
                 wait_timeout: Duration::from_secs(
                     self.wait_timeout.map_or(if self.watch { WATCH_WAIT_SECONDS } else { 300 }, limit).into(),
                 ),
-                until_ready: self.detach && !self.wait && !self.rollback_on_failure,
+                until_ready: (self.detach || (app.conventions.succeeds_at_start && !self.no_start))
+                    && !self.wait
+                    && !self.rollback_on_failure,
             },
             ..self.deploy.options()
         }
@@ -229,78 +224,46 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     }
     args.deploy.check_scale(&stack, &deployed)?;
     let is_attached = !(args.detach || args.wait || args.no_start);
-    let earlier =
-        if is_attached { exited(app, &deployed, args.attached.aborts()).await? } else { Vec::new() };
+    let attached = match is_attached {
+        true => Some(AttachedUp::new(app, project, args, &keys, &deployed).await?),
+        false => None,
+    };
     let started = Box::pin(start(app, project, &mut stack, &mut kept, args, dry_run)).await?;
     let changed = Box::pin(kept.apply(app, project, args.attached.aborts(), dry_run)).await?;
     if dry_run {
         return Ok(());
     }
+    let options = args.options(app);
     let ready = Box::pin(async {
         if let Some(started) = &started {
-            apply::wait(app, &stack, started, &args.options()).await?;
+            outcome::wait(app, &stack, started, &options).await?;
             if args.detach || args.wait {
                 Box::pin(availability::summarize(app, &stack)).await;
             }
         }
-        progress::wait(
-            app,
-            changed.iter().chain(&kept.active).map(WaitGoal::running).collect(),
-            &args.options().wait,
-        )
-        .await
+        let others = changed.iter().chain(&kept.active).map(WaitGoal::running);
+        progress::wait(app, others.collect(), &options.wait).await?;
+        if args.no_start && app.conventions.creates_containers {
+            let deployed = project.existing(app, &keys).await?;
+            try_join_all(deployed.iter().map(|one| containers::create_missing(app, project, one))).await?;
+        }
+        outcome::wait_for_removals(app, &stack, &options.wait).await
     });
-    let earlier = earlier.into_iter().map(|instance| instance.id).collect();
     let attended = Box::pin(async {
-        if let Some(watcher) = watcher {
-            // The next edit may fix a service that has failed.
-            watch::warn(app, ready.await);
-            return watcher.run(app, project, args).await;
+        match (watcher, &attached) {
+            (Some(watcher), _) => {
+                // The next edit may fix a service that has failed.
+                watch::warn(app, ready.await);
+                watcher.run(app, project, args).await
+            }
+            (None, Some(attached)) => attached.attend(ready).await,
+            (None, None) => ready.await,
         }
-        if !is_attached {
-            return ready.await;
-        }
-        let result = Box::pin(attend(app, project, &keys, ready, args, &earlier)).await;
-        sleep(LAST_LINES).await;
-        result
     });
-    if !is_attached {
-        return attended.await;
-    }
+    let Some(attached) = &attached else { return attended.await };
     let times = started.iter().map(|one| one.created_at).chain(changed.iter().map(|one| one.updated_at));
     let since = times.filter_map(|time| SystemTime::try_from(time?).ok()).min();
-    with_logs(app, project, &stack, &keys, args, since, attended).await
-}
-
-async fn with_logs(
-    app: &App,
-    project: &Project,
-    stack: &Stack,
-    keys: &[String],
-    args: &UpArgs,
-    since: Option<SystemTime>,
-    attended: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
-    let options = LogOptions {
-        follow: true,
-        since: Some(since.unwrap_or_else(SystemTime::now)),
-        no_prefix: args.no_log_prefix,
-        timestamps: args.timestamps,
-        ..LogOptions::default()
-    };
-    let shown: Vec<_> = keys.iter().filter(|key| args.shows_logs_of(stack, key)).cloned().collect();
-    let is_everything = args.deploy.names.is_empty() && shown == keys;
-    let logs = async {
-        match logs::show(app, project, if is_everything { &[] } else { &shown }, &options).await {
-            // The caller still waits for the exit code.
-            Err(failure) if failure.is_closed_output() && args.attached.aborts() => Ok(()),
-            result => result,
-        }
-    };
-    tokio::select! {
-        result = attended => result,
-        Err(failure) = Box::pin(logs), if !shown.is_empty() => Err(failure),
-    }
+    Box::pin(attached.show_logs(&stack, since, attended)).await
 }
 
 async fn start(
@@ -312,9 +275,7 @@ async fn start(
     dry_run: bool,
 ) -> Result<Option<Deployment>, Failure> {
     let known = Box::pin(deploy::prepare(app, stack, &args.deploy, dry_run)).await?;
-    if !args.deploy.remove_orphans {
-        deploy::report_orphans(app, stack, &known);
-    }
+    orphans::settle(app, project, stack, &known, args.deploy.remove_orphans, dry_run).await?;
     Box::pin(connectivity::warn(app, stack, &known)).await;
     let starts = !args.no_start;
     if args.attached.aborts() {
@@ -338,7 +299,7 @@ async fn start(
     } else {
         Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await?
     };
-    let options = DeploymentOptions { dry_run, stopped, ..args.options() };
+    let options = DeploymentOptions { dry_run, stopped, ..args.options(app) };
     Box::pin(deploy::submit(app, stack, known, &args.deploy, &options, starts)).await
 }
 
@@ -352,118 +313,4 @@ fn disable_restarts(stack: &mut Stack, known: &[Service]) {
             spec.restart.condition = RestartCondition::None;
         }
     }
-}
-
-/// The containers that have exited without being stopped, and are not restarted unless `with_restarting`.
-async fn exited(app: &App, services: &[Service], with_restarting: bool) -> Result<Vec<Instance>, Failure> {
-    let mut found = Vec::new();
-    for service in services {
-        found.extend(app.api.instances(&service.id, "").await?);
-    }
-    let has_ended =
-        |one: &Instance| has_terminated(one) || (with_restarting && ps::state(one) == "restarting");
-    found.retain(|instance| has_ended(instance) && is_wanted(instance) && !instance.lost);
-    Ok(found)
-}
-
-/// Returns when the containers of the listed services have exited. `earlier` are the IDs of those that had exited before the deployment.
-async fn attend(
-    app: &App,
-    project: &Project,
-    keys: &[String],
-    ready: impl Future<Output = Result<(), Failure>>,
-    args: &UpArgs,
-    earlier: &BTreeSet<String>,
-) -> Result<(), Failure> {
-    let decisive = args.attached.exit_code_from.as_ref().map(|key| project.service_name(key));
-    let is_over = |services: &[Service]| {
-        let mut awaited = keys.iter().filter(|key| args.deploy.is_named(key));
-        awaited.all(|key| {
-            find(services, &project.service_name(key)).is_none_or(|one| has_exited(one) || !is_active(one))
-        })
-    };
-    let new_exits = async |services: &[Service]| {
-        let mut found = exited(app, services, args.attached.aborts()).await?;
-        let is_job = |instance: &Instance| {
-            services.iter().any(|one| name(one) == instance.service_name && one.job.is_some())
-        };
-        // The successful end of a job only lets other services start.
-        let is_expected = |one: &Instance| {
-            (is_job(one) || args.attached.abort_on_container_failure)
-                && code(one) == Some(0)
-                && Some(&one.service_name) != decisive.as_ref()
-        };
-        found.retain(|one| !earlier.contains(&one.id) && code(one).is_some() && !is_expected(one));
-        Ok::<_, Failure>(found)
-    };
-    let ended = async {
-        loop {
-            let services = project.deployed(app, keys).await?;
-            let exits = new_exits(&services).await?;
-            // A dependency that fails is reported by the deployment.
-            let has_own = exits.iter().any(|one| {
-                args.deploy.names.is_empty()
-                    || args.deploy.names.iter().any(|key| project.service_name(key) == one.service_name)
-            });
-            if (args.attached.aborts() && !exits.is_empty()) || (has_own && is_over(&services)) {
-                return Ok::<_, Failure>(exits);
-            }
-            sleep(POLL).await;
-        }
-    };
-    let failed = async {
-        ready.await?;
-        app.on_interrupt(
-            "detached; the services keep running\nnext: skein compose logs -f, or skein compose down"
-                .to_owned(),
-        );
-        while !is_over(&project.deployed(app, keys).await?) {
-            sleep(POLL).await;
-        }
-        Ok::<_, Failure>(())
-    };
-    let exits = tokio::select! {
-        exits = ended => exits?,
-        result = failed => {
-            let exits = new_exits(&project.deployed(app, keys).await?).await?;
-            if exits.is_empty() || !args.attached.aborts() {
-                result?;
-            }
-            exits
-        }
-    };
-    conclude(app, project, keys, args, &exits).await
-}
-
-fn code(instance: &Instance) -> Option<i64> {
-    instance.observed.as_ref()?.exit_code
-}
-
-async fn conclude(
-    app: &App,
-    project: &Project,
-    keys: &[String],
-    args: &UpArgs,
-    exits: &[Instance],
-) -> Result<(), Failure> {
-    for one in exits {
-        app.terminal.note(&format!("{} exited with code {}", one.name, code(one).unwrap_or_default()));
-    }
-    if !args.attached.aborts() || exits.is_empty() {
-        // A failure may come before or after the deployment's outcome, so that outcome alone is not enough.
-        let mut services = project.deployed(app, &args.deploy.names).await?;
-        services.retain(|one| keys.iter().any(|key| project.service_name(key) == name(one)));
-        let has_failed =
-            |one: &&Service| !one.stopped && has_exited(one) && state(one) != RunState::Completed;
-        return services.iter().find(has_failed).map_or(Ok(()), |one| {
-            let key = project.key(name(one));
-            Err(Failure::Failed(format!("{key} has failed\nnext: skein compose ps -a {key}")))
-        });
-    }
-    sleep(LAST_LINES).await;
-    lifecycle::stop(app, project, keys, args.timeout).await?;
-    let decisive = args.attached.exit_code_from.as_ref().map(|key| project.service_name(key));
-    // A service that was still running has been stopped by a signal.
-    let counted = exits.iter().find(|one| decisive.as_ref().is_none_or(|name| one.service_name == *name));
-    exec::exit_with(counted.and_then(code).map_or(143, |code| code.try_into().unwrap_or(1)))
 }

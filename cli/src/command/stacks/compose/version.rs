@@ -6,7 +6,7 @@ use crate::{app::App, failure::Failure};
 
 /// The release of Docker Compose whose interface `skein compose` follows. Installers compare it with their minimum, and
 /// many accept only the major version 2.
-const INTERFACE: &str = "2.40.0";
+pub const INTERFACE_VERSION: &str = "2.40.0";
 
 /// Show the version of Docker Compose that this command is compatible with
 ///
@@ -24,13 +24,13 @@ pub struct InterfaceVersionArgs {
 
 pub fn run(app: &App, args: &InterfaceVersionArgs) -> Result<(), Failure> {
     Ok(app.terminal.print_line(&match args.format.as_deref() {
-        _ if args.short => INTERFACE.to_owned(),
+        _ if args.short => INTERFACE_VERSION.to_owned(),
         Some("json") => {
-            json!({ "version": format!("v{INTERFACE}"), "skein": env!("CARGO_PKG_VERSION") }).to_string()
+            json!({ "version": format!("v{INTERFACE_VERSION}"), "skein": env!("CARGO_PKG_VERSION") }).to_string()
         }
         // Scripts take the fourth word, or the only number.
         _ => format!(
-            "Skein Compose version v{INTERFACE} (the Docker Compose release that it is compatible with)"
+            "Skein Compose version v{INTERFACE_VERSION} (the Docker Compose release that it is compatible with)"
         ),
     })?)
 }

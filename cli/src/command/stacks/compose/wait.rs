@@ -51,7 +51,7 @@ pub async fn run(app: &App, project: &Project, args: &WaitForExitArgs) -> Result
             let unknown = || {
                 Failure::Failed(format!("{0} has no exit code\nnext: skein explain instance {0}", one.name))
             };
-            let code = one.observed.as_ref().and_then(|observed| observed.exit_code).ok_or_else(unknown)?;
+            let code = ps::exit_code(&one).ok_or_else(unknown)?;
             app.report(&format!("container {:?} exited with status code {code}\n", one.name))?;
             if result == 0 {
                 result = code.try_into().unwrap_or(1);

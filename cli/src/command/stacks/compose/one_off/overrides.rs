@@ -12,7 +12,7 @@ use crate::{app::App, command::stacks::apply, failure::Failure, project::Project
 #[derive(Debug, clap::Args)]
 pub struct ServiceOverrides {
     /// Mount a volume or a path; away from the project's home, a local path is a read-only copy, unless a service keeps data in it
-    #[arg(long, short, value_name = "SOURCE:TARGET")]
+    #[arg(long, short, alias = "volumes", value_name = "SOURCE:TARGET")]
     volume: Vec<String>,
     /// Publish a port on every node
     #[arg(long, short, value_name = "PUBLISHED:TARGET")]
