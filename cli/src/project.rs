@@ -48,6 +48,8 @@ pub struct ProjectArgs {
     env_file: Vec<PathBuf>,
     #[command(flatten)]
     profiles: ProfileArgs,
+    #[arg(long, hide = true)]
+    all_resources: bool,
 }
 
 pub struct Project {
@@ -68,6 +70,8 @@ pub struct Project {
     env_files: Vec<PathBuf>,
     /// See [`ProjectOptions::allows_unset_content`].
     pub allows_unset_content: bool,
+    /// `--all-resources`: volumes and networks count even if no service uses them.
+    pub has_all_resources: bool,
 }
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
@@ -138,6 +142,7 @@ impl Project {
             environment,
             env_files,
             allows_unset_content: false,
+            has_all_resources: args.all_resources,
         };
         let variables = project::variables(&project.input(None), &project.options(&[]));
         let mut files = or_listed(&args.file, variables.get("COMPOSE_FILE"), ':');
@@ -194,13 +199,16 @@ impl Project {
         ProjectOptions {
             env_files: self.env_files.clone(),
             services: services.to_vec(),
+            skips_dependencies: true,
             allows_unset_content: self.allows_unset_content,
+            allows_no_services: self.has_all_resources,
         }
     }
 
     /// Reads these services, or all active ones if there are none, and prints the warnings.
     pub fn read(&self, app: &App, keys: &[String], with_dependencies: bool) -> Result<Stack, Failure> {
-        let mut stack = self.read_quietly(keys)?;
+        let options = ProjectOptions { skips_dependencies: !with_dependencies, ..self.options(keys) };
+        let mut stack = self.convert(&options)?;
         stack.warnings.iter().for_each(|warning| app.terminal.note(&warning.to_string()));
         let known: Vec<_> = stack.services.iter().map(|service| service.key.as_str()).collect();
         check_known(keys, &known, "has no service", "skein compose config --services")?;
@@ -210,13 +218,16 @@ impl Project {
         Ok(stack)
     }
 
-    /// Reads these services and all active ones.
+    /// Reads these services and all active ones. If there are `keys`, only those services may be deployed.
     pub fn read_quietly(&self, keys: &[String]) -> Result<Stack, Failure> {
+        self.convert(&self.options(keys))
+    }
+
+    fn convert(&self, options: &ProjectOptions) -> Result<Stack, Failure> {
         if self.sources.is_empty() {
             return Err(no_file());
         }
-        let mut stack =
-            project::read(&self.input(Some(&self.name)), &self.options(keys)).map_err(Failure::File)?;
+        let mut stack = project::read(&self.input(Some(&self.name)), options).map_err(Failure::File)?;
         stack.home.is_behind_link = self.is_behind_link;
         Ok(stack)
     }
@@ -236,7 +247,7 @@ impl Project {
 
     /// The names in the files of all services, whatever their profiles are; `None` = the files are invalid.
     pub fn all_keys(&self) -> Option<Vec<String>> {
-        let stack = project::read(&self.input(Some(&self.name)), &self.options(&[])).ok()?;
+        let stack = self.convert(&ProjectOptions { allows_unset_content: true, ..self.options(&[]) }).ok()?;
         Some(stack.services.into_iter().map(|service| service.key).chain(stack.inactive).collect())
     }
 

@@ -88,6 +88,9 @@ pub struct DiagnosticReport {
     files: Vec<String>,
     found: Vec<IndexedDiagnostic>,
     errors: usize,
+    /// The path of the object whose errors are being deferred.
+    owner: Option<String>,
+    deferred: Vec<(String, Diagnostic)>,
     /// Indexes of warnings in `found`, by file, key and message.
     warnings: HashMap<(usize, String, String), usize>,
     suggestions: usize,
@@ -216,8 +219,28 @@ impl DiagnosticReport {
         {
             return;
         }
+        if let Some(owner) = self.owner.as_ref().filter(|_| found.severity == Severity::Error) {
+            return self.deferred.push((owner.clone(), found));
+        }
         self.errors += usize::from(found.severity == Severity::Error);
         self.found.push((file, found));
+    }
+
+    /// Sets aside the errors of `read`, which matter only if a command needs the service, config or secret at `owner`.
+    pub(crate) fn defer<T>(&mut self, owner: &str, read: impl FnOnce(&mut Self) -> T) -> T {
+        self.owner = Some(owner.to_owned());
+        let result = read(self);
+        self.owner = None;
+        result
+    }
+
+    /// Returns the deferred errors with their owners.
+    pub(crate) fn take_deferred(&mut self) -> Vec<(String, Diagnostic)> {
+        std::mem::take(&mut self.deferred)
+    }
+
+    pub(crate) fn restore(&mut self, found: Diagnostic) {
+        self.push(found.at.map_or(0, |at| at.file), found);
     }
 
     /// Returns a "did you mean" suffix for a message, or an empty string if no name is similar.

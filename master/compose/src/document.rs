@@ -40,6 +40,8 @@ const MAX_CHAIN: usize = 32;
 
 struct Loader<'a> {
     input: &'a ComposeInput<'a>,
+    /// Those of the outermost project.
+    variables: &'a VariableResolver,
     report: &'a mut DiagnosticReport,
     /// Unset variables that have been reported.
     warned: BTreeSet<String>,
@@ -62,7 +64,8 @@ pub fn load(
     variables: &VariableResolver,
     report: &mut DiagnosticReport,
 ) -> Option<YamlNode> {
-    let mut loader = Loader { input, report, warned: BTreeSet::new(), including: Vec::new(), files: 0 };
+    let mut loader =
+        Loader { input, variables, report, warned: BTreeSet::new(), including: Vec::new(), files: 0 };
     let scope = Scope { base: Path::new(""), variables };
     let mut roots = Vec::with_capacity(input.files.len());
     for (file, source) in input.files.iter().enumerate() {

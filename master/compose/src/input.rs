@@ -39,8 +39,15 @@ pub struct ComposeInput<'a> {
 pub struct ProjectOptions {
     /// Absolute paths of the files that replace `.env`. The last one wins.
     pub env_files: Vec<PathBuf>,
-    /// Services that are active whatever their profiles are.
+    /// The selected services, which are active whatever their profiles are. Empty = all active ones.
+    ///
+    /// The specs of the others may lack the content of a file or variable, so they must not be deployed.
     pub services: Vec<String>,
-    /// Nothing is deployed, so a secret or config whose variable is not set counts as external.
+    /// The dependencies of `services` are not selected.
+    pub skips_dependencies: bool,
+    /// Nothing is deployed, so a secret or config whose variable is not set counts as external, a missing `env_file` is
+    /// skipped, and services may have the same `container_name`.
     pub allows_unset_content: bool,
+    /// Otherwise a project without active services is rejected, because pruning would remove all deployed ones.
+    pub allows_no_services: bool,
 }

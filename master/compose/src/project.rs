@@ -13,7 +13,7 @@ use crate::{
     input::{dotenv, variable_values::VariableResolver},
     names,
     stack::{self, stack_name},
-    yaml::{YamlNode, YamlValue},
+    yaml::YamlNode,
 };
 
 const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
@@ -129,24 +129,6 @@ impl Stack {
     /// Whether `up` shows the service's logs by default.
     pub fn attaches(&self, key: &str) -> bool {
         self.document.get("services").and_then(|all| all.get(key)?.flag("attach")) != Some(false)
-    }
-
-    /// Leaves only these services, and their dependencies if `with_dependencies`. The others count as inactive.
-    pub fn select(&mut self, keys: &[String], with_dependencies: bool) {
-        let mut wanted: BTreeSet<_> = keys.iter().cloned().collect();
-        // A service comes after its dependencies.
-        for service in self.services.iter().rev().filter(|_| with_dependencies) {
-            if wanted.contains(&service.key) {
-                wanted.extend(service.depends_on.iter().map(|dependency| dependency.service.clone()));
-            }
-        }
-        let others = self.services.extract_if(.., |service| !wanted.contains(&service.key));
-        self.inactive.extend(others.map(|service| service.key));
-        if let Some(YamlValue::Map(written)) = self.document.get_mut("services").map(|node| &mut node.value) {
-            written.retain(|entry| wanted.contains(&entry.key));
-        }
-        let mounts = || self.services.iter().flat_map(|service| &service.spec.container.mounts);
-        self.paths.retain(|path| mounts().any(|mount| mount.source == path.name));
     }
 
     /// Takes secrets out of the deployment, which then neither updates nor prunes them.

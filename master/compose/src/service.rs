@@ -214,7 +214,7 @@ fn container(
     report: &mut DiagnosticReport,
 ) -> ContainerSpec {
     let environment::ContainerEnvironment { values, removed } =
-        environment::read(section, around.files, report);
+        report.defer(&section.path, |report| environment::read(section, around.files, report));
     let mut container = ContainerSpec {
         environment: values,
         removed_environment: removed,

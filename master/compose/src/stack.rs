@@ -16,6 +16,7 @@ mod relations;
 mod reserved_names;
 mod restart_policies;
 pub(crate) mod roles;
+mod selection;
 pub mod stored_file;
 
 use std::{
@@ -33,7 +34,7 @@ use super::{
     field::Field,
     input::{ComposeInput, ProjectOptions},
     keys, service,
-    yaml::YamlNode,
+    yaml::{YamlNode, YamlValue},
 };
 use crate::{
     budget::{self, Budget},
@@ -161,11 +162,14 @@ pub(crate) fn read_as(
         Some(options) => VariableResolver::of_project(input, &options.env_files, &mut report),
         None => VariableResolver::read(input, budget),
     };
-    variables.allows_unset_content = project.is_some_and(|options| options.allows_unset_content);
-    let stack = document::load(input, &variables, &mut report).and_then(|mut document| {
+    let options = &project.cloned().unwrap_or_default();
+    variables.allows_unset_content = options.allows_unset_content;
+    let mut stack = document::load(input, &variables, &mut report).and_then(|mut document| {
         variables.is_project |= document.get(project_paths::EXPORTED).is_some();
-        let named = project.map(|options| options.services.as_slice()).unwrap_or_default();
-        let inactive = profiles::select(&mut document, named, &variables, &mut report);
+        if options.allows_no_services {
+            document.get_or_insert("services", YamlValue::Map(Vec::new()));
+        }
+        let inactive = profiles::select(&mut document, options, &variables, &mut report);
         label_files::inline(&mut document, &file_context(input, &variables), &mut report);
         let scripts = if variables.is_project {
             local_files::keep_scripts_executable(&mut document, &file_context(input, &variables))
@@ -173,8 +177,13 @@ pub(crate) fn read_as(
             local_files::send(&mut document, &file_context(input, &variables), &mut report);
             Vec::new()
         };
-        Some(Stack { scripts, ..read_into(input, document, &inactive, &variables, &mut report)? })
+        let files = report.files().to_vec();
+        Some(Stack { scripts, files, ..read_into(input, document, &inactive, &variables, &mut report)? })
     });
+    match stack.as_mut().filter(|stack| stack.is_project) {
+        Some(stack) => stack.check_selected(options, &mut report),
+        None => report.take_deferred().into_iter().for_each(|(_, error)| report.restore(error)),
+    }
     variables.report(&mut report);
     let stack = stack.filter(|_| report.errors() == 0).and_then(|mut stack| {
         stack.find_rival_builds();
@@ -183,7 +192,13 @@ pub(crate) fn read_as(
             let whole = project.filter(|_| !stack.inactive.is_empty()).and_then(|options| {
                 let services = options.services.iter().chain(&stack.inactive).cloned().collect();
                 // The errors of a service are reported once it is active.
-                read_as(uncharged, Some(&ProjectOptions { services, ..options.clone() }), budget).ok()
+                read_as(
+                    uncharged,
+                    Some(&ProjectOptions { services, skips_dependencies: true, ..options.clone() }),
+                    budget,
+                )
+                .ok()
+                .filter(|whole| whole.duplicate_names(|_| true).is_empty())
             });
             let all: Vec<_> =
                 whole.as_ref().unwrap_or(&stack).services.iter().map(|one| one.spec.clone()).collect();
@@ -196,9 +211,9 @@ pub(crate) fn read_as(
         }
         (!budget.is_exhausted()).then_some(stack)
     });
-    let (files, warnings) = (report.files().to_vec(), report.into_diagnostics());
+    let warnings = report.into_diagnostics();
     match stack {
-        Some(stack) => Ok(Stack { warnings, from_dotenv: variables.into_used_from_dotenv(), files, ..stack }),
+        Some(stack) => Ok(Stack { warnings, from_dotenv: variables.into_used_from_dotenv(), ..stack }),
         None => Err(warnings),
     }
 }

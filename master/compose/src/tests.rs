@@ -18,6 +18,7 @@ mod route_rules;
 mod routes;
 mod schema;
 mod secrets;
+mod selection;
 mod settings;
 mod shares;
 mod stored_files;

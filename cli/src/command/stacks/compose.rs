@@ -77,7 +77,7 @@ struct CosmeticArgs {
     ansi: Option<String>,
     #[arg(long, hide = true, value_parser = ["auto", "tty", "plain", "quiet"])]
     progress: Option<String>,
-    #[arg(long, hide = true, aliases = ["all-resources", "no-ansi"])]
+    #[arg(long, hide = true, alias = "no-ansi")]
     compatibility: bool,
 }
 

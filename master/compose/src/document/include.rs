@@ -61,6 +61,14 @@ impl Loader<'_> {
                 !matches!(entry.key.as_str(), "name" | "version") && !entry.key.starts_with("x-")
             });
         }
+        let declared = ["configs", "secrets"].into_iter().filter_map(|section| root.get(section));
+        for node in declared.flat_map(YamlNode::entries).filter_map(|entry| entry.value.get("environment")) {
+            if let Some(name) = node.as_str()
+                && let Some(value) = variables.lookup_and_record(name)
+            {
+                self.variables.record_included(node.at, name, value);
+            }
+        }
         for service in root.objects_mut("services") {
             fill_variables(&mut service.value, &variables);
             if let Some(build) = service.value.get_mut("build") {

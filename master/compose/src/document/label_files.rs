@@ -15,7 +15,9 @@ pub fn inline(root: &mut YamlNode, files: &FileContext<'_>, report: &mut Diagnos
         let mut items = field.one_or_more();
         // Version 0.5 accepted an empty value, as of an unset variable.
         items.retain(|item| !is_without_effect(item.node));
-        let mut labels = environment::of_project(&items, &[], files, report).values;
+        let mut labels = report.defer(&format!("services.{key}"), |report| {
+            environment::of_project(&items, &[], files, report).values
+        });
         if let Some(own) = service.take("labels") {
             labels.extend(own.field(format!("services.{key}.labels")).labels(report));
         }

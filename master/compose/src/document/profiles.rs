@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     diagnostic::DiagnosticReport,
-    input::variable_values::VariableResolver,
+    input::{ProjectOptions, variable_values::VariableResolver},
     yaml::{YamlNode, YamlValue},
 };
 
 /// The variable that lists the active profiles, separated by commas. `*` activates all.
 pub const PROFILES_VARIABLE: &str = "COMPOSE_PROFILES";
 
-/// Returns the removed services by name. The `named` services and their dependencies always remain.
+/// Returns the removed services by name. The selected services and their dependencies always remain.
 pub fn select(
     root: &mut YamlNode,
-    named: &[String],
+    options: &ProjectOptions,
     variables: &VariableResolver,
     report: &mut DiagnosticReport,
 ) -> BTreeMap<String, YamlNode> {
@@ -25,7 +25,7 @@ pub fn select(
         active.is_some_and(|active| active.split(',').map(str::trim).any(|one| one == "*" || one == profile))
     };
     let mut needed: BTreeSet<String> = BTreeSet::new();
-    let mut open = named.to_vec();
+    let mut open = options.services.clone();
     while let Some(key) = open.pop() {
         let service = root.get("services").and_then(|services| services.get(&key));
         if needed.insert(key) {
@@ -51,7 +51,7 @@ pub fn select(
     {
         let others = services.extract_if(.., |service| inactive.contains_key(&service.key));
         removed.extend(others.map(|service| (service.key, service.value)));
-        if services.is_empty() {
+        if services.is_empty() && !options.allows_no_services {
             report.error_of_file(format!(
                 "no service is active: select a profile, such as --profile {profile}"
             ));

@@ -43,6 +43,9 @@ pub struct VariableResolver {
     is_needed: Cell<bool>,
     /// The name of each unset variable, by the position that used it.
     missed: RefCell<BTreeMap<SourcePosition, String>>,
+    /// The variables that the configs and secrets of included projects refer to, by the position of the reference. They
+    /// are kept out of the document, which is printed.
+    included: RefCell<BTreeMap<(SourcePosition, String), String>>,
 }
 
 fn words(text: &str) -> impl DoubleEndedIterator<Item = &str> {
@@ -159,6 +162,16 @@ impl VariableResolver {
             Some(value)
         });
         self.budget.copy(value?)
+    }
+
+    pub fn record_included(&self, at: SourcePosition, name: &str, value: &str) {
+        self.included.borrow_mut().insert((at, name.to_owned()), value.to_owned());
+    }
+
+    /// Returns the content of the config or secret that refers to a variable at this position.
+    pub fn content(&self, at: SourcePosition, name: &str) -> Option<String> {
+        let included = || self.included.borrow().get(&(at, name.to_owned())).cloned();
+        self.lookup_and_record(name).cloned().or_else(included)
     }
 
     /// Records that a value is incomplete because a variable is not set.

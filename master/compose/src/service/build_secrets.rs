@@ -26,7 +26,8 @@ pub struct BuildSecrets {
     pub(crate) exclusive: BTreeSet<String>,
 }
 
-fn texts(node: &YamlNode) -> Vec<&str> {
+/// All scalars in a value.
+pub fn texts(node: &YamlNode) -> Vec<&str> {
     match &node.value {
         YamlValue::Scalar(scalar) => vec![scalar.text.as_str()],
         YamlValue::List(items) => items.iter().flat_map(texts).collect(),
@@ -51,9 +52,9 @@ impl BuildSecrets {
             let text = |key| entry.value.get(key).and_then(YamlNode::as_str);
             let source = match text("file") {
                 Some(file) => Some(BuildSecret::File(files.resolve(file))),
-                None => text("environment")
-                    .and_then(|name| files.variables.lookup_and_record(name))
-                    .map(|value| BuildSecret::Value(value.clone())),
+                None => (entry.value.get("environment"))
+                    .and_then(|node| files.variables.content(node.at, node.as_str()?))
+                    .map(BuildSecret::Value),
             };
             found.sources.extend(source.map(|source| (entry.key.clone(), source)));
             if !others.contains(entry.key.as_str()) {

@@ -178,7 +178,7 @@ fn declared(
         // is mounted.
         let declared = declaration(kind, key, &field, stack, files, report);
         let declared = declared.unwrap_or_else(|| DeclaredFile {
-            name: format!("{stack}_{key}"),
+            name: shorten(format!("{stack}_{key}"), MAX_NAME),
             made: None,
             template: false,
         });
@@ -229,7 +229,7 @@ fn declaration(
         labels.insert(CONFIG_LABEL.to_owned(), key.to_owned());
     }
     let spec = ConfigSpec { name, labels, content: content.into() };
-    if !is_valid(kind, &spec, field, report) {
+    if !report.defer(&field.path, |report| is_valid(kind, &spec, field, report)) {
         return None;
     }
     let made = StackFile { spec, path: field.path.clone(), at: field.at };
@@ -302,10 +302,10 @@ fn content(
         return None;
     };
     let text = from.text(report)?;
-    match *source {
+    report.defer(&field.path, |report| match *source {
         "content" => Some(text.into_bytes()),
         "environment" => {
-            let value = files.variables.lookup_and_record(&text).cloned();
+            let value = files.variables.content(from.node.at, &text);
             if value.is_none() && !files.variables.allows_unset_content {
                 from.error(report, format!("the variable {text} is not set"));
             }
@@ -318,7 +318,7 @@ fn content(
                 .map_err(|error| from.error(report, format!("failed to read {}: {error}", path.display())))
                 .ok()
         }
-    }
+    })
 }
 
 /// Reads the configs and secrets that a service mounts.

@@ -198,10 +198,11 @@ impl EnvFile {
             required = section.get("required").map_or(Some(true), |field| field.boolean(report))?;
             is_raw = section.get("format").is_some_and(|field| field.node.as_str() == Some("raw"));
         }
+        let is_optional = !required || files.variables.allows_unset_content;
         let full = files.resolve(&path.text(report)?);
         let text = match (files.read)(&full) {
             Ok(bytes) => encoding::decode(bytes).map_err(|error| error.to_string()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !required => return None,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && is_optional => return None,
             Err(error) => Err(error.to_string()),
         };
         let path = full.display().to_string();

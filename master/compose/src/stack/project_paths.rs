@@ -100,7 +100,9 @@ pub fn settle(
             if let Some(origin) = origin.filter(|origin| !*exists && origin.path.ends_with(']')) {
                 let (at, local) = (origin.at, path.local.display());
                 if !mount.options.create {
-                    report.error(at, &origin.path, format!("{local} does not exist"));
+                    report.defer(&format!("services.{}", service.key), |report| {
+                        report.error(at, &origin.path, format!("{local} does not exist"));
+                    });
                 } else if mount.read_only || path.local.extension().is_some() {
                     let instead = if path.holds_data {
                         "what the cluster has, or else an empty directory"

@@ -100,7 +100,10 @@ impl<'a> Relations<'a> {
             }
             for (alias, owner, field) in named {
                 let first = *aliases.entry(alias.clone()).or_insert(owner);
-                if first != owner {
+                // Only services that are selected together conflict; see `Stack::duplicate_names`.
+                let is_shared =
+                    [first, owner].iter().all(|one| self.text(one, "container_name") == Some(&alias));
+                if first != owner && !is_shared {
                     field.error(
                         report,
                         format!("{alias} is also a name of {first}: a name applies to the whole project"),
@@ -124,7 +127,10 @@ impl<'a> Relations<'a> {
             let is_known = |alias: &str| {
                 spec.name.strip_prefix(self.stack).and_then(|rest| rest.get(1..)) == Some(alias)
             };
-            let own = aliases.iter().filter(|(alias, owner)| *owner == key && !is_known(alias));
+            let container = self.text(key, "container_name");
+            let own = aliases
+                .iter()
+                .filter(|(alias, owner)| (*owner == key || container == Some(alias)) && !is_known(alias));
             add_aliases(spec, &own.map(|(alias, _)| alias.clone()).collect::<Vec<_>>(), &report.budget);
         }
     }
