@@ -7,6 +7,7 @@ mod export;
 pub mod foreign_labels;
 pub mod free_ports;
 pub mod home;
+mod ignored_subnets;
 pub mod image_pins;
 mod legacy;
 pub mod preparation;

@@ -3,7 +3,10 @@
 //! See `proxy_backends` in `master/planner` for the placement of a proxy's backends.
 
 use super::Stack;
-use crate::diagnostic::{Diagnostic, Severity};
+use crate::{
+    StackService,
+    diagnostic::{Diagnostic, Severity},
+};
 
 const MISSES_BACKENDS: &str = "the Docker socket shows only the containers of one node, so the proxy would miss those on \
     the others. Constrain it to one node, where its backends then run as well, or replace it with x-skein.routes";
@@ -17,7 +20,31 @@ impl Stack {
 
     /// The warnings for a cluster with this number of nodes.
     pub(crate) fn docker_socket_warnings(&self, nodes: usize) -> impl Iterator<Item = Diagnostic> {
-        self.unplaced_sockets().filter(move |one| nodes > 1 && one.severity == Severity::Warning)
+        self.unplaced_sockets()
+            .filter(move |one| nodes > 1 && one.severity == Severity::Warning)
+            .chain(self.services.iter().filter_map(|service| self.unreachable_containers(service)))
+    }
+
+    /// An application that starts containers in its own network needs a fixed name for it. A proxy, Portainer and a
+    /// service with a read-only socket usually have that name for another reason.
+    fn unreachable_containers(&self, service: &StackService) -> Option<Diagnostic> {
+        let spec = &service.spec;
+        let position = spec.docker_socket_mount()?;
+        let only_watches = spec.container.mounts[position].read_only
+            || spec.container.image.contains("portainer")
+            || spec.discovers_backends(self.services.iter().map(|one| &one.spec));
+        let declared = self.document.get("networks").filter(|_| !only_watches)?.entries().iter();
+        let network = declared
+            .filter_map(|network| network.value.get("name")?.as_str())
+            .find(|name| spec.networking.networks.iter().any(|own| own.name == *name && !own.external))?;
+        let message = format!(
+            "containers that are started through the Docker socket cannot join the cluster's network {network}, so {} \
+             cannot reach them by name",
+            service.key
+        );
+        let error =
+            self.diagnostic_for_field(service, &format!("spec.container.mounts[{position}]"), message);
+        Some(Diagnostic { severity: Severity::Warning, ..error })
     }
 
     /// The errors in a cluster with several nodes, unless the project has a home.

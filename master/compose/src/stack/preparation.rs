@@ -71,6 +71,7 @@ impl Stack {
         warnings
             .extend(self.drop_unmatched_roles(RoleCounts::count(node_roles.iter().map(Option::as_deref))));
         warnings.extend(self.docker_socket_warnings(node_roles.len()));
+        warnings.extend(self.ignored_subnet_warnings());
         self.check_volumes_from(deployed)?;
         warnings.extend(self.limit_private_ports(deployed, stored_file));
         if Capability::FreePorts.is_enabled_at(*level) {

@@ -94,3 +94,35 @@ fn an_invalid_ipv6_flag_is_only_a_warning() {
     let found = findings(&format!("{}networks: {{ default: {{ enable_ipv6: 2 }} }}\n", web("")));
     assert!(found.contains("warning") && found.contains("ignored: use true or false"), "{found}");
 }
+
+#[test]
+fn a_variable_with_an_ignored_subnet_is_named_once() {
+    let stack = compose_dialect::project(
+        "services:
+  app: { <<: *a, environment: { TRUST: '[\"loopback\",\"172.28.0.0/16\"]', OTHER: 172.28.0.0/160 } }
+  web: { <<: *a, environment: { TRUST: 172.28.0.0/16, RULE: 'allow:172.28.0.0/16' } }
+networks: { default: { ipam: { config: [{ subnet: 172.28.0.0/16 }, { subnet: 172.29.0.0/16 }] } } }",
+    );
+    let found = lines(&stack.ignored_subnet_warnings());
+    assert_eq!(found.lines().count(), 1, "{found}");
+    assert!(found.contains("warning: networks.default.ipam: ") && found.contains(" RULE, TRUST "), "{found}");
+}
+
+#[test]
+fn the_docker_socket_warns_in_a_named_network_unless_the_service_only_watches() {
+    for (image, access, network, warns) in [
+        ("executor", "rw", "name: jobs", true),
+        ("executor", "rw", "", false),
+        ("executor", "rw", "name: jobs, external: true", false),
+        ("executor", "ro", "name: jobs", false),
+        ("traefik", "rw", "name: jobs", false),
+        ("portainer/portainer-ce", "rw", "name: jobs", false),
+    ] {
+        let stack = compose_dialect::project(&format!(
+            "services: {{ a: {{ image: {image}, volumes: ['/var/run/docker.sock:/s:{access}'] }} }}
+networks: {{ default: {{ {network} }} }}"
+        ));
+        let found = lines(&Vec::from_iter(stack.docker_socket_warnings(1)));
+        assert_eq!(found.contains("Docker socket") && found.contains("jobs"), warns, "{image}: {found}");
+    }
+}
