@@ -80,7 +80,7 @@ struct CosmeticArgs {
     ansi: Option<String>,
     #[arg(long, hide = true, value_parser = ["auto", "tty", "plain", "quiet"])]
     progress: Option<String>,
-    #[arg(long, hide = true, aliases = ["all-resources", "no-ansi", "verbose"])]
+    #[arg(long, hide = true, aliases = ["no-ansi", "verbose"])]
     compatibility: bool,
 }
 

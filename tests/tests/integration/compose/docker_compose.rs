@@ -57,7 +57,9 @@ async fn up_succeeds_once_the_containers_have_started() -> Result<()> {
     engine.set_faults(|faults| (faults.health, faults.exit_after) = (None, Some((Duration::ZERO, 7))));
     let step = |name: &str, required: bool| {
         let condition = format!("{{ condition: service_completed_successfully, required: {required} }}");
-        format!("{name}: {{ image: 'a:1' }}, after-{name}: {{ image: 'a:1', depends_on: {{ {name}: {condition} }} }}")
+        format!(
+            "{name}: {{ image: 'a:1' }}, after-{name}: {{ image: 'a:1', depends_on: {{ {name}: {condition} }} }}"
+        )
     };
     shop.write(&step("optional", false))?;
     shop.docker("up -d").await?;
@@ -88,11 +90,16 @@ async fn a_signal_stops_the_listed_services() -> Result<()> {
     let shop = Shop::up("db: { image: 'a:1' }").await?;
     shop.write("db: { image: 'a:1' }, web: { image: 'a:1', depends_on: [db] }")?;
     let (engine, directory) = (shop.cluster.engine("n1")?, shop.directory.path());
-    let line = format!("-m {} --project-directory {} up web", shop.cluster.api_address(0), directory.display());
-    let mut up = TestProcess::foreign("up", &shop.link()?, line.split(' ').map(Into::into).collect(), directory);
+    let line =
+        format!("-m {} --project-directory {} up web", shop.cluster.api_address(0), directory.display());
+    let mut up =
+        TestProcess::foreign("up", &shop.link()?, line.split(' ').map(Into::into).collect(), directory);
     up.start()?;
     ensure!(engine.write_log_line(shop.running("web").await?, "serving"));
-    wait::until("up is attached", LIMIT, async || wait::expect(up.output().contains("serving"), || up.tail())).await?;
+    wait::until("up is attached", LIMIT, async || {
+        wait::expect(up.output().contains("serving"), || up.tail())
+    })
+    .await?;
     assert_eq!(up.end().await?.code(), Some(130), "{}", up.output());
     assert_eq!(shop.docker("ps --services").await?, "db\n");
 
@@ -125,7 +132,9 @@ async fn a_run_is_a_container_that_stays_until_orphans_are_removed() -> Result<(
     ensure!(engine.exit(run.identity.instance, 0));
     wait::until("up reports the run", LIMIT, async || {
         let output = shop.docker_output("up -d", &[]).await.map_err(|error| error.to_string())?;
-        wait::expect(String::from_utf8_lossy(&output.stderr).contains("--remove-orphans"), || format!("{output:?}"))
+        wait::expect(String::from_utf8_lossy(&output.stderr).contains("--remove-orphans"), || {
+            format!("{output:?}")
+        })
     })
     .await?;
     shop.write("web: { image: 'a:1' }")?;
@@ -148,7 +157,8 @@ async fn create_and_the_lists_show_what_docker_compose_would() -> Result<()> {
     assert_eq!(states, [ContainerStatus::Created]);
     assert_eq!([shop.docker("ls -q").await?, shop.docker("ls -q --all").await?], ["", "shop\n"]);
     assert_eq!(shop.succeeds("compose ls -q").await?, "shop\n");
-    let metadata: serde_json::Value = serde_json::from_str(&shop.docker("docker-cli-plugin-metadata").await?)?;
+    let metadata: serde_json::Value =
+        serde_json::from_str(&shop.docker("docker-cli-plugin-metadata").await?)?;
     assert_eq!(metadata["SchemaVersion"], "0.1.0");
     shop.cluster.stop().await
 }
