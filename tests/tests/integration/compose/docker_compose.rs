@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    io::Read as _,
     os::unix::{fs::symlink, net::UnixListener},
     path::PathBuf,
     process::Output,
@@ -110,7 +109,7 @@ async fn a_signal_stops_the_listed_services() -> Result<()> {
         ("DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND", "docker"),
         ("DOCKER_CLI_PLUGIN_SOCKET", &*socket.to_string_lossy()),
     ];
-    let docker = std::thread::spawn(move || listener.accept()?.0.read(&mut []));
+    let docker = std::thread::spawn(move || listener.accept().map(drop));
     assert_eq!(shop.docker_output("compose up", &variables).await?.status.code(), Some(130));
     ensure!(docker.is_finished() && engine.running() == 0);
     shop.cluster.stop().await

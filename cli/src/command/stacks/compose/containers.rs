@@ -165,7 +165,7 @@ pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<(), Fa
         let all = app.api.services(&[(STACK_LABEL, &project.stack)]).await?;
         let is_running = |one: &v1::Service| one.status.as_ref().is_some_and(|status| status.running > 0);
         let idle = deploy::find(&all, &target).filter(|one| !is_running(one));
-        let mut commands = all.iter().filter(|one| orphans::is_command(one) && is_running(one));
+        let mut commands = all.iter().filter(|one| orphans::is_command(one, &all) && is_running(one));
         target = commands
             .find(|run| idle.is_some_and(|one| one.id == run.owner_id))
             .map_or(target, |run| run.id.clone());

@@ -13,9 +13,10 @@ pub fn services(stack: &Stack, known: &[Service]) -> Vec<Service> {
     known.iter().filter(|one| !is_run(one) && listed.iter().all(|own| own != name(one))).cloned().collect()
 }
 
-/// Whether this is a command of `run`, as opposed to a run of a schedule or a `pre_start` step.
-pub fn is_command(run: &Service) -> bool {
-    is_run(run) && !run.deleting && run.pre_start_run.is_none() && run.scheduled_for.is_none()
+/// Whether this is a command of `run`. The runs of a service with a schedule do not show who has started them.
+pub fn is_command(run: &Service, all: &[Service]) -> bool {
+    let is_owner = |one: &Service| one.id == run.owner_id && one.schedule.is_none();
+    !run.deleting && run.pre_start_run.is_none() && all.iter().any(is_owner)
 }
 
 fn is_set(app: &App, project: &Project, variable: &str) -> bool {
@@ -37,7 +38,8 @@ pub async fn settle(
     dry_run: bool,
 ) -> Result<(), Failure> {
     let has_finished = |run: &&Service| run.job.as_ref().is_some_and(|job| job.phase() != JobPhase::Running);
-    let runs = known.iter().filter(|one| app.conventions.keeps_runs && is_command(one)).filter(has_finished);
+    let runs =
+        known.iter().filter(|one| app.conventions.keeps_runs && is_command(one, known)).filter(has_finished);
     if removes {
         for run in runs.filter(|_| !dry_run) {
             match app.api.delete_service(&run.id).await {

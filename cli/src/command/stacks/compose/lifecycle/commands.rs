@@ -7,7 +7,10 @@ use skein_output::service::name;
 use skein_proto::v1::Service;
 
 use super::{DownArgs, is_active, stop};
-use crate::{app::App, failure::Failure, progress::poll::Poller, project::Project};
+use crate::{
+    app::App, command::stacks::compose::orphans::is_command, failure::Failure, progress::poll::Poller,
+    project::Project,
+};
 
 const POLL: Duration = Duration::from_millis(200);
 /// After `docker stop`, a run is only unready for some seconds, because that may be the first half of `docker restart`.
@@ -27,11 +30,7 @@ pub async fn spare(
         runs.retain(|run| owner(run).is_some() && !run.deleting && is_active(run));
         Ok::<_, Failure>(runs)
     };
-    let may_finish = |run: &Service| {
-        !(args.remove_orphans || args.volumes)
-            && run.pre_start_run.is_none()
-            && owner(run).is_some_and(|one| one.schedule.is_none())
-    };
+    let may_finish = |run: &Service| !(args.remove_orphans || args.volumes) && is_command(run, services);
     let is_spared = |run: &Service| may_finish(run) && run.status.as_ref().is_some_and(|own| own.running > 0);
     let is_unsettled =
         |run: &Service| may_finish(run) && run.status.as_ref().is_some_and(|own| own.ready == 0);
