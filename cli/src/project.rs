@@ -6,8 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use serde_json::Value;
 use skein_compose::{
     ComposeInput, ComposeSource, PROFILES_VARIABLE, STACK_LABEL, Stack,
+    canonical::{self, CanonicalOptions},
     diagnostic::suggest,
     input::paths,
     project::{self, ProjectOptions},
@@ -239,6 +241,12 @@ impl Project {
 
     pub fn profiles(&self) -> Result<BTreeSet<String>, Failure> {
         project::profiles(&self.input(Some(&self.name)), &self.options(&[])).map_err(Failure::File)
+    }
+
+    /// See [`canonical::model`].
+    pub fn model(&self, stack: Option<&Stack>, options: CanonicalOptions) -> Result<Value, Failure> {
+        let input = self.has_files().then(|| self.input(Some(&self.name))).ok_or_else(no_file)?;
+        canonical::model(&input, &self.options(&[]), stack, options).map_err(Failure::File)
     }
 
     pub fn variables(&self) -> BTreeMap<String, String> {

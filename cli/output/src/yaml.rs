@@ -5,42 +5,59 @@
 
 use serde_json::Value;
 
+/// How a document differs from the default: sorted keys, and quotes around every `$`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct YamlStyle {
+    /// The keys that come first in the maps under a key. The top level has the empty key.
+    pub first_keys: &'static [(&'static str, &'static [&'static str])],
+    /// Writes a string such as `${PORT:-80}` without quotes.
+    pub has_bare_variables: bool,
+}
+
 pub fn render(value: &Value) -> String {
+    render_in(value, YamlStyle::default())
+}
+
+pub fn render_in(value: &Value, style: YamlStyle) -> String {
     let mut text = String::new();
     match value {
         Value::Array(items) if items.is_empty() => text.push_str("[]\n"),
         Value::Object(entries) if entries.is_empty() => text.push_str("{}\n"),
-        Value::Array(_) | Value::Object(_) => block(value, 0, &mut text),
-        scalar => text.push_str(&format!("{}\n", inline(scalar))),
+        Value::Array(_) | Value::Object(_) => block(value, "", 0, style, &mut text),
+        scalar => text.push_str(&format!("{}\n", inline(scalar, style))),
     }
     text
 }
 
 /// Writes a non-empty list or map with every line indented.
-fn block(value: &Value, indent: usize, text: &mut String) {
+fn block(value: &Value, parent: &str, indent: usize, style: YamlStyle, text: &mut String) {
     let space = "  ".repeat(indent);
     match value {
         Value::Array(items) => {
             for item in items {
                 let mut inner = String::new();
                 if is_block(item) {
-                    block(item, indent + 1, &mut inner);
+                    block(item, parent, indent + 1, style, &mut inner);
                     // The first line of an item follows its dash.
                     let rest = inner.get(2 * (indent + 1)..).unwrap_or_default();
                     text.push_str(&format!("{space}- {rest}"));
                 } else {
-                    text.push_str(&format!("{space}- {}\n", inline(item)));
+                    text.push_str(&format!("{space}- {}\n", inline(item, style)));
                 }
             }
         }
         Value::Object(entries) => {
-            for (key, value) in entries {
-                let key = scalar(key);
+            let first =
+                style.first_keys.iter().find(|(key, _)| *key == parent).map_or(&[][..], |(_, keys)| keys);
+            let mut entries = Vec::from_iter(entries);
+            entries.sort_by_key(|(key, _)| first.iter().position(|one| one == key).unwrap_or(first.len()));
+            for (name, value) in entries {
+                let key = scalar(name);
                 if is_block(value) {
                     text.push_str(&format!("{space}{key}:\n"));
-                    block(value, indent + 1, text);
+                    block(value, name, indent + 1, style, text);
                 } else {
-                    text.push_str(&format!("{space}{key}: {}\n", inline(value)));
+                    text.push_str(&format!("{space}{key}: {}\n", inline(value, style)));
                 }
             }
         }
@@ -56,8 +73,14 @@ fn is_block(value: &Value) -> bool {
     }
 }
 
-fn inline(value: &Value) -> String {
+fn inline(value: &Value, style: YamlStyle) -> String {
+    let is_variable = |text: &str| {
+        text.starts_with('$')
+            && !text.ends_with(':')
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./@:${}".contains(c))
+    };
     match value {
+        Value::String(text) if style.has_bare_variables && is_variable(text) => text.clone(),
         Value::String(text) => scalar(text),
         other => other.to_string(),
     }
@@ -85,6 +108,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_style_orders_keys_and_omits_the_quotes_of_variables() {
+        let style = YamlStyle { first_keys: &[("", &["z"]), ("z", &["b"])], has_bare_variables: true };
+        let value = json!({ "a": "$A: b", "z": [{ "a": "${A:-1}:2", "b": 1 }] });
+        assert_eq!(render_in(&value, style), "z:\n  - b: 1\n    a: ${A:-1}:2\na: \"$A: b\"\n");
+    }
 
     #[test]
     fn renders_readable_yaml() {

@@ -32,20 +32,7 @@ const REJECTED: &[Rejected] = &[
         "skein stack export PROJECT",
     ),
     ("config", &["--hash"], "the masters compare the settings themselves", "skein compose --dry-run up"),
-    (
-        "config",
-        &[
-            "--models",
-            "--variables",
-            "--no-consistency",
-            "--no-env-resolution",
-            "--no-interpolate",
-            "--no-normalize",
-            "--no-path-resolution",
-        ],
-        "skein prints a file only as it would deploy it",
-        "docker compose config",
-    ),
+    ("config", &["--models", "--variables"], LOCAL, "docker compose config"),
     ("cp", &["--all"], "a run is a separate service", "skein cp PATH RUN:PATH"),
     (
         "exec",

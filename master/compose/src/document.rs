@@ -88,7 +88,10 @@ impl Loader<'_> {
     fn parse(&mut self, text: &str, file: usize, scope: Scope<'_>) -> Option<YamlNode> {
         let mut root = yaml::read(text, file, Dialect::Compose, self.report)?;
         root.field("").free_section(self.report)?;
-        substitute_sections(&mut root, scope.variables, &mut self.warned, self.report);
+        let sections = if self.variables.keeps_references { &["include"][..] } else { &SUBSTITUTED };
+        for entry in root.entries_mut().iter_mut().filter(|entry| sections.contains(&entry.key.as_str())) {
+            substitute(&mut entry.value, &entry.key, scope.variables, &mut self.warned, self.report);
+        }
         paths::rebase(&mut root, scope.base);
         root.objects_mut("services").try_for_each(|service| self.charge_service(&service.value))?;
         Some(root)
@@ -166,18 +169,6 @@ fn follow(
     }
     chain.push(next);
     Some(())
-}
-
-fn substitute_sections(
-    root: &mut YamlNode,
-    variables: &VariableResolver,
-    warned: &mut BTreeSet<String>,
-    report: &mut DiagnosticReport,
-) {
-    let YamlValue::Map(entries) = &mut root.value else { return };
-    for entry in entries.iter_mut().filter(|entry| SUBSTITUTED.contains(&entry.key.as_str())) {
-        substitute(&mut entry.value, &entry.key, variables, warned, report);
-    }
 }
 
 /// As in Docker, an interpolated value is always a string, even if it looks like another type.

@@ -7,6 +7,7 @@
 
 pub mod alerts;
 mod budget;
+pub mod canonical;
 pub mod diagnostic;
 mod document;
 mod field;

@@ -50,7 +50,7 @@ pub fn profiles(
     input: &ComposeInput<'_>,
     options: &ProjectOptions,
 ) -> Result<BTreeSet<String>, Vec<Diagnostic>> {
-    let (root, mut report) = (load(input, options)?, DiagnosticReport::default());
+    let (root, mut report) = (load(input, options, false)?, DiagnosticReport::default());
     let services = root.get("services").into_iter().flat_map(YamlNode::entries);
     let lists =
         services.filter_map(|service| service.value.get("profiles")?.field("profiles").texts(&mut report));
@@ -65,12 +65,17 @@ pub fn service_keys(
     input: &ComposeInput<'_>,
     options: &ProjectOptions,
 ) -> Result<Vec<String>, Vec<Diagnostic>> {
-    Ok(load(input, options)?.objects_mut("services").map(|service| service.key.clone()).collect())
+    Ok(load(input, options, false)?.objects_mut("services").map(|service| service.key.clone()).collect())
 }
 
-fn load(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<YamlNode, Vec<Diagnostic>> {
+pub(crate) fn load(
+    input: &ComposeInput<'_>,
+    options: &ProjectOptions,
+    keeps_references: bool,
+) -> Result<YamlNode, Vec<Diagnostic>> {
     let mut report = DiagnosticReport::new(input.files.iter().map(|file| file.name.clone()).collect());
-    let variables = VariableResolver::of_project(input, &options.env_files, &mut report);
+    let mut variables = VariableResolver::of_project(input, &options.env_files, &mut report);
+    variables.keeps_references = keeps_references;
     document::load(input, &variables, &mut report).ok_or_else(|| report.into_diagnostics())
 }
 
@@ -105,14 +110,18 @@ pub fn name(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<(Strin
 /// All diagnostics, at least one of which is an error.
 pub fn read(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<Stack, Vec<Diagnostic>> {
     let (project, stack) = name(input, options)?;
-    let mut environment = input.environment.clone();
-    environment.insert(NAME_VARIABLE.to_owned(), project.clone());
+    let environment = environment(input, &project);
     let input = ComposeInput { stack: Some(&stack), environment: &environment, ..*input };
     let mut stack = stack::read_as(&input, Some(options), &Budget::default())?;
     for service in stack.services.iter_mut().filter(|service| !service.spec.container.mounts.is_empty()) {
         service.spec.set_project_name(&project);
     }
     Ok(stack)
+}
+
+/// The files can refer to the project's name as a variable.
+pub(crate) fn environment(input: &ComposeInput<'_>, project: &str) -> BTreeMap<String, String> {
+    input.environment.clone().into_iter().chain([(NAME_VARIABLE.to_owned(), project.to_owned())]).collect()
 }
 
 /// The stack that [`crate::read`] would deploy to, even if the files are valid only as a project.

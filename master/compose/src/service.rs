@@ -4,7 +4,7 @@
 
 pub(crate) mod build;
 pub(crate) mod build_secrets;
-mod command_line;
+pub(crate) mod command_line;
 pub(crate) mod configs_and_secrets;
 mod container_options;
 pub(crate) mod depends_on;

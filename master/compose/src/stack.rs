@@ -219,7 +219,7 @@ pub(crate) fn read_as(
     }
 }
 
-const fn file_context<'a>(
+pub(crate) const fn file_context<'a>(
     input: &ComposeInput<'a>,
     variables: &'a VariableResolver,
 ) -> environment::FileContext<'a> {

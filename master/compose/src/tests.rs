@@ -4,6 +4,7 @@ mod accepted;
 mod arbitrary;
 mod autoscale;
 mod availability;
+mod canonical;
 mod compose_dialect;
 mod document;
 mod errors;

@@ -273,7 +273,7 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Volumes(args) => inspect::volumes(app, &project().await?, &args).await,
         ComposeCommand::Port(args) => inspect::port(app, &project().await?, &args).await,
         ComposeCommand::Ls(args) => inspect::ls(app, &args).await,
-        ComposeCommand::Config(args) => config::run(app, &Project::find(app, &selection)?, &args),
+        ComposeCommand::Config(args) => config::run(app, Project::find(app, &selection)?, &args),
         ComposeCommand::Version(args) => version::run(app, &args),
     }
 }

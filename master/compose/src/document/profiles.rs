@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     diagnostic::DiagnosticReport,
     input::{ProjectOptions, variable_values::VariableResolver},
+    service::build_secrets::texts,
     yaml::{YamlNode, YamlValue},
 };
 
@@ -30,7 +31,7 @@ pub fn select(
         let service = root.get("services").and_then(|services| services.get(&key));
         if needed.insert(key) {
             open.extend(service.into_iter().flat_map(required_services).map(str::to_owned));
-            open.extend(service.into_iter().flat_map(related_services).map(str::to_owned));
+            open.extend(service.into_iter().flat_map(related_services).map(|(_, other)| other.to_owned()));
         }
     }
     // The first profile of each.
@@ -71,13 +72,15 @@ fn required_services(service: &YamlNode) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The services that are dependencies without `depends_on`.
-fn related_services(service: &YamlNode) -> impl Iterator<Item = &str> {
-    let lists = ["links", "volumes_from"].into_iter().filter_map(|key| service.get(key));
-    let listed = lists.flat_map(|node| node.field("").one_or_more()).filter_map(|item| item.node.as_str());
-    let joined = ["network_mode", "pid"].map(|key| service.get(key)?.as_str()?.strip_prefix("service:"));
+/// The services that are dependencies without `depends_on`, each after the key that refers to it.
+pub fn related_services(service: &YamlNode) -> impl Iterator<Item = (&'static str, &str)> {
+    let lists = ["links", "volumes_from"].into_iter().filter_map(|key| Some((key, service.get(key)?)));
+    let listed = lists.flat_map(|(key, node)| texts(node).into_iter().map(move |text| (key, text)));
+    let joined =
+        ["network_mode", "pid"].map(|key| Some((key, service.get(key)?.as_str()?.strip_prefix("service:")?)));
     listed
-        .filter_map(|text| text.trim_start_matches("service:").split(':').next())
+        .filter(|(key, text)| *key == "links" || !text.starts_with("container:"))
+        .filter_map(|(key, text)| Some((key, text.trim_start_matches("service:").split(':').next()?)))
         .chain(joined.into_iter().flatten())
 }
 

@@ -28,6 +28,8 @@ pub struct VariableResolver {
     pub is_project: bool,
     /// See [`super::ProjectOptions::allows_unset_content`].
     pub allows_unset_content: bool,
+    /// Variables are replaced only in `include`, which is needed to find the files.
+    pub keeps_references: bool,
     pub budget: Budget,
     process: BTreeMap<String, String>,
     dotenv: BTreeMap<String, String>,

@@ -23,7 +23,7 @@ pub fn read(field: &Field<'_>, is_project: bool, report: &mut DiagnosticReport) 
 
 /// Escapes each `#` that would start a comment, and stops at an operator, which is also returned. Docker Compose even
 /// stops within a word, but that may be a password which a deployed service already uses.
-fn without_shell_syntax(line: &str) -> (String, &str) {
+pub fn without_shell_syntax(line: &str) -> (String, &str) {
     let (mut command, mut quote, mut is_escaped, mut starts_word) = (String::new(), None, false, true);
     for (position, c) in line.char_indices() {
         if starts_word {

@@ -9,6 +9,7 @@ use std::{
     ops::RangeInclusive,
 };
 
+use serde_json::{Value as Json, json};
 use skein_common::service::{PortAddress, PortPublishing, PortSpec, Protocol, ServiceSpec};
 
 use crate::{
@@ -235,6 +236,20 @@ fn parse_short(text: &str) -> Result<AddressedPorts, String> {
         publish: PortPublishing::Ingress { port },
     };
     Ok(AddressedPorts { address, ports: pairs.into_iter().map(port).collect() })
+}
+
+/// The long forms of an item of `ports`. A range for one container port stays one item.
+pub fn long_forms(item: &Json) -> Vec<Json> {
+    let Some(Ok(short)) = item.as_str().map(parse_short) else { return vec![item.clone()] };
+    let range = replica_range(&short.ports).and_then(|range| Some(range.split_once('/')?.0.to_owned()));
+    let long = |port: &PortSpec| {
+        let outside = range.clone().or_else(|| Some(published(port)?.to_string()));
+        let mut long = json!({ "target": port.container_port, "protocol": port.protocol.to_string() });
+        short.address.into_iter().for_each(|address| long["host_ip"] = json!(address));
+        outside.into_iter().for_each(|outside| long["published"] = json!(outside));
+        long
+    };
+    short.ports.iter().take(if range.is_some() { 1 } else { usize::MAX }).map(long).collect()
 }
 
 fn parse_address(text: &str) -> Result<IpAddr, String> {

@@ -171,6 +171,6 @@ fn number(scalar: &Scalar) -> Option<Number> {
     }
 }
 
-pub(super) fn text(text: &str) -> Json {
+pub(crate) fn text(text: &str) -> Json {
     Json::String(text.replace('$', "$$"))
 }

@@ -19,7 +19,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-fn with_input<T>(text: &str, read: impl FnOnce(&ComposeInput<'_>) -> T) -> T {
+pub(super) fn with_input<T>(text: &str, read: impl FnOnce(&ComposeInput<'_>) -> T) -> T {
     let text = format!("x-a: &a {{ image: nginx }}\n{text}");
     let files = &[ComposeSource { name: "compose.yaml".to_owned(), text }];
     let (folder, environment) = (Path::new("/srv/shop"), &environment());
