@@ -42,7 +42,7 @@ pub struct ConfigArgs {
     environment: bool,
     /// Print the model as Docker Compose does: long syntax, absolute paths and defaults
     #[arg(long)]
-    pub canonical: bool,
+    canonical: bool,
     /// Do not check the model, and keep env_file and all active services; implies --canonical
     #[arg(long)]
     no_consistency: bool,
@@ -91,7 +91,7 @@ fn document(app: &App, project: &Project, args: &ConfigArgs) -> Result<String, F
     // Only the specs have the names of the images that are built.
     let is_checked = args.images || !(args.no_consistency || is_raw);
     let skips_step = !is_checked || args.no_env_resolution || args.no_normalize || args.no_path_resolution;
-    let is_canonical = args.canonical || skips_step;
+    let is_canonical = args.canonical || skips_step || app.conventions.has_docker_output;
     if !is_checked && !args.names.is_empty() {
         let flag = if is_raw { "--no-interpolate" } else { "--no-consistency" };
         app.terminal.note(&format!("warning: service filtering is not applied when {flag} is set"));

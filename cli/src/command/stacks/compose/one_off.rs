@@ -188,10 +188,8 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
         Ok(()) = tokio::signal::ctrl_c() => return Err(Failure::Command(130)),
     };
     let note = prepared.note.take();
-    if app.conventions.keeps_runs && request.name.is_empty() && prepared.spec.name.len() <= MAX_OWNER_NAME {
-        request.name = format!("{:06x}", rand::random::<u32>() >> 8);
-        let name = format!("{}-{}-run-{}", prepared.spec.stack(), args.words[0], request.name);
-        prepared.spec.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name);
+    if app.conventions.keeps_runs {
+        name_as_docker_compose(&mut prepared.spec, &args.words[0], &mut request.name);
     }
     let job = Box::pin(start(app, prepared, request)).await?;
     let result = if args.options.detach {
@@ -204,6 +202,16 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
         app.terminal.note(&note);
     }
     result
+}
+
+/// Otherwise the container's name and its label `service` are derived from the job's name.
+fn name_as_docker_compose(spec: &mut ServiceSpec, key: &str, run_name: &mut String) {
+    spec.container.labels.insert("com.docker.compose.service".to_owned(), key.to_owned());
+    if run_name.is_empty() && spec.name.len() <= MAX_OWNER_NAME {
+        *run_name = format!("{:06x}", rand::random::<u32>() >> 8);
+        let name = format!("{}-{key}-run-{run_name}", spec.stack());
+        spec.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name);
+    }
 }
 
 async fn print_when_started(app: &App, job: &Service, args: &OneOffArgs) -> Result<(), Failure> {

@@ -67,7 +67,7 @@ impl ServiceOverrides {
         for text in &self.volume {
             mounts.push(match text.split_once(':') {
                 Some((source, rest)) if source.starts_with(['.', '/']) => {
-                    path_mount(app, &project, source, rest, is_in_place)?
+                    path_mount(app, &project, key, source, rest, is_in_place)?
                 }
                 Some((name, _)) if declared["volumes"].get(name).is_none() => {
                     volumes.insert(name.to_owned(), json!({ "name": name }));
@@ -106,6 +106,7 @@ impl ServiceOverrides {
 fn path_mount(
     app: &App,
     project: &Project,
+    key: &str,
     source: &str,
     rest: &str,
     is_in_place: bool,
@@ -119,7 +120,7 @@ fn path_mount(
     }
     let whole = project
         .read_quietly(&project.all_keys().unwrap_or_default())
-        .or_else(|_| project.read_quietly(&[]))?;
+        .or_else(|_| project.read_quietly(&[key.to_owned()]))?;
     let is_volume = whole.paths.iter().any(|path| path.holds_data && paths::normalize(&path.local) == local);
     let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
     let relative = relative(&local, &project.folder).display().to_string();

@@ -120,7 +120,7 @@ impl<'a> AttachedUp<'a> {
                 let name = logs::replica_name(&self.project.stack, &one.name);
                 // The reader of the logs notices a closed output.
                 let _closed = self.app.terminal.print_line(&format!("{name} exited with code {code}"));
-            } else if is_wanted(one) && (has_terminated(one) || self.args.attached.aborts()) {
+            } else if self.args.attached.aborts() || (is_wanted(one) && has_terminated(one)) {
                 self.app.terminal.note(&format!("{} exited with code {code}", one.name));
             }
         }
