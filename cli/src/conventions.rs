@@ -12,6 +12,8 @@ pub struct ComposeConventions {
     pub succeeds_at_start: bool,
     /// `create` also creates the containers, and with them the volumes.
     pub creates_containers: bool,
+    /// An image that was removed from the local Docker is built again, although the cluster has it.
+    pub rebuilds_removed_images: bool,
     /// The container of `run` has a name, stays without `--rm`, and counts as a container of the project.
     pub keeps_runs: bool,
     /// `COMPOSE_REMOVE_ORPHANS`, `COMPOSE_IGNORE_ORPHANS` and `psFormat` apply, and `exec -e` skips an unset variable.
@@ -25,6 +27,7 @@ impl ComposeConventions {
         signals_stop_project: true,
         succeeds_at_start: true,
         creates_containers: true,
+        rebuilds_removed_images: true,
         keeps_runs: true,
         reads_docker_settings: true,
         has_docker_output: true,

@@ -185,6 +185,19 @@ pub async fn follow_tags(app: &App, stack: &Stack, dry_run: bool) -> Result<(), 
     Ok(())
 }
 
+/// The keys of the services whose build the cluster has received, and the local Docker no longer has.
+pub async fn removed(app: &App, stack: &Stack) -> Vec<String> {
+    let mut keys = Vec::new();
+    for service in stack.services.iter().filter(|one| one.build.is_some() && pinned_name(&one.spec).is_none())
+    {
+        let name = with_tag(&service.spec.container.image);
+        if docker::inspect(&name).await.is_none() && push::current(app, &stack.name, &name).await.is_some() {
+            keys.push(service.key.clone());
+        }
+    }
+    keys
+}
+
 async fn follow_tag(app: &App, service: &ServiceSpec, dry_run: bool) -> Result<(), Failure> {
     let (stack, name) = (service.stack(), with_tag(&service.container.image));
     let Some(local) = docker::inspect(&name).await else { return Ok(()) };

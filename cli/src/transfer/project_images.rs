@@ -38,8 +38,11 @@ pub async fn images(
     build: BuildWhen,
     resolve: ResolveWhen,
 ) -> Result<(), Failure> {
-    let is_forced =
-        |service: &StackService| service.build.as_ref().is_some_and(|one| one.on_every_deployment);
+    let removed =
+        if app.conventions.rebuilds_removed_images { local::removed(app, stack).await } else { Vec::new() };
+    let is_forced = |service: &StackService| {
+        service.build.as_ref().is_some_and(|one| one.on_every_deployment) || removed.contains(&service.key)
+    };
     images::build(
         app,
         stack,
