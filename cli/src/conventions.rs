@@ -10,6 +10,8 @@ pub struct ComposeConventions {
     pub signals_stop_project: bool,
     /// `up`, `start` and `restart` succeed once the containers have started, whatever those do afterward.
     pub succeeds_at_start: bool,
+    /// `up` has no default for `--wait-timeout`, so a migration may take any time.
+    pub waits_without_limit: bool,
     /// `create` also creates the containers, and with them the volumes.
     pub creates_containers: bool,
     /// An image that was removed from the local Docker is built again, although the cluster has it.
@@ -26,6 +28,7 @@ impl ComposeConventions {
     pub const DOCKER_COMPOSE: Self = Self {
         signals_stop_project: true,
         succeeds_at_start: true,
+        waits_without_limit: true,
         creates_containers: true,
         rebuilds_removed_images: true,
         keeps_runs: true,

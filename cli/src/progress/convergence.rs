@@ -136,10 +136,13 @@ pub fn is_current(service: &Service, one: &Instance) -> bool {
 
 /// Whether each replica has started its process, which may since have exited or failed its health check.
 pub fn has_started(service: &Service, instances: &[&Instance]) -> bool {
+    // The agent stops a container whose hook fails, so only the usual wait tells whether its start has succeeded.
+    let has_hooks = spec_of(service).is_some_and(|spec| !spec.container.options().post_start.is_empty());
     let has_begun = |one: &Instance| {
         let Some(observed) = one.observed.as_ref().filter(|_| is_current(service, one)) else { return false };
         let has_exited = observed.exit_code.is_some() && phase(one) != Phase::Rejected;
-        has_exited || is_ready(one) || observed.process.is_some_and(|process| process.is_checked)
+        (!has_hooks && (has_exited || is_ready(one)))
+            || observed.process.is_some_and(|process| process.is_checked)
     };
     if service.job.is_some() {
         return instances.iter().any(|one| has_begun(one));

@@ -293,6 +293,9 @@ END
     echo edited >src/new/b
     eventually holds 'grep edited /app/ran'
     holds 'cd /app; [ "$(echo * */* $(stat -c %u:%g new/b))" = "mounted new old ran settings new/b old/upload 7:8" ]'
+    holds 'mkdir /app/old/real && ln -s old/real /app/linked'
+    mkdir staged && echo through >staged/d && mv staged src/linked
+    eventually holds 'test -L /app/linked && grep through /app/old/real/d'
     echo second >settings
     eventually holds 'grep second /app/loaded'
     echo BROKEN >>Dockerfile

@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
+use skein_agent::runtime::ExecCompletion;
 use skein_agent_core::container::{ContainerHealth, ContainerStatus};
 use skein_tests::{
     process::{self, TestProcess},
@@ -63,6 +64,11 @@ async fn up_succeeds_once_the_containers_have_started() -> Result<()> {
     shop.write(&step("optional", false))?;
     shop.docker("up -d").await?;
     shop.write(&step("required", true))?;
+    assert_eq!(shop.docker_output("up -d", &[]).await?.status.code(), Some(1));
+
+    let failure = ExecCompletion { exit_code: 127, output: String::new() };
+    engine.set_faults(|faults| (faults.exit_after, faults.exec) = (None, Some(failure)));
+    shop.write("hooked: { image: 'a:1', post_start: [{ command: missing }] }")?;
     assert_eq!(shop.docker_output("up -d", &[]).await?.status.code(), Some(1));
 
     engine.set_faults(|faults| faults.fail_start = Some("no such program".into()));

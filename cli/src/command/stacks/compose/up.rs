@@ -172,6 +172,11 @@ impl UpArgs {
     fn options(&self, app: &App) -> DeploymentOptions {
         let limit =
             |seconds: u64| u32::try_from(seconds).ok().filter(|seconds| *seconds > 0).unwrap_or(u32::MAX);
+        let default_limit = match app.conventions.waits_without_limit {
+            _ if self.watch => WATCH_WAIT_SECONDS,
+            true => u32::MAX,
+            false => 300,
+        };
         DeploymentOptions {
             rollback_on_failure: self.rollback_on_failure,
             stop_timeout: self.timeout.duration(),
@@ -179,9 +184,7 @@ impl UpArgs {
             wait_monitor: (!self.wait && !self.rollback_on_failure).then_some(Duration::ZERO),
             wait: WaitArgs {
                 detach: false,
-                wait_timeout: Duration::from_secs(
-                    self.wait_timeout.map_or(if self.watch { WATCH_WAIT_SECONDS } else { 300 }, limit).into(),
-                ),
+                wait_timeout: Duration::from_secs(self.wait_timeout.map_or(default_limit, limit).into()),
                 until_ready: (self.detach || (app.conventions.succeeds_at_start && !self.no_start))
                     && !self.wait
                     && !self.rollback_on_failure,

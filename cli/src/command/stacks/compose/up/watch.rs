@@ -183,7 +183,7 @@ async fn update(
     }
     for process in changed.iter().filter_map(|one| one.rule.exec.as_ref()) {
         for one in containers::running(app, project, &key, None).await? {
-            app.report(&sync::run(app, &one, process.clone()).await?)?;
+            app.terminal.print(&sync::run(app, &one, process.clone()).await?)?;
         }
     }
     Ok(())

@@ -4,6 +4,7 @@
 //! files that only the container has remain.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, Seek as _},
     path::{Path, PathBuf},
@@ -73,16 +74,27 @@ impl SyncPlan {
         // The files belong to the container's user, or to root if `id` cannot run.
         let id =
             async |line| call(line, &[]).await.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
-        let archive = self
-            .pack(app, tokio::join!(id("id -u"), id("id -g")))
-            .map_err(|error| Failure::Failed(format!("cannot pack the changed files: {error}")))?;
-        let stream = ContainerStream::open(app, &one.id, ConnectTo::WritePath("/".to_owned())).await?;
-        stream.copy_both_ways(tokio::fs::File::from_std(archive), tokio::io::sink()).await
+        let owner = tokio::join!(id("id -u"), id("id -g"));
+        let send = async |with_parents| {
+            let archive = self
+                .pack(app, owner, with_parents)
+                .map_err(|error| Failure::Failed(format!("cannot pack the changed files: {error}")))?;
+            let stream = ContainerStream::open(app, &one.id, ConnectTo::WritePath("/".to_owned())).await?;
+            stream.copy_both_ways(tokio::fs::File::from_std(archive), tokio::io::sink()).await
+        };
+        match send(true).await {
+            // Docker refuses a directory where the container has a link, but follows that link for the files in it.
+            Err(refusal @ Failure::Refused(_)) => send(false).await.map_err(|_| refusal),
+            result => result,
+        }
     }
 
-    fn pack(&self, app: &App, (user, group): (u64, u64)) -> io::Result<File> {
+    fn pack(&self, app: &App, (user, group): (u64, u64), with_parents: bool) -> io::Result<File> {
         let mut archive = Builder::new(tempfile::tempfile()?);
-        for (path, destination) in &self.copied {
+        let parents: BTreeSet<_> =
+            self.copied.iter().filter_map(|(_, destination)| destination.parent()).collect();
+        for (path, destination) in self.copied.iter().filter(|one| with_parents || !parents.contains(&*one.1))
+        {
             let name = destination.strip_prefix("/").unwrap_or(destination);
             let opened = path
                 .symlink_metadata()
