@@ -45,7 +45,8 @@ const STEP_LOG_WITHIN: Duration = Duration::from_secs(15);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WaitGoal {
     /// The service with this id runs the spec of this generation or a later one.
-    Running { id: String, name: String, generation: u64 },
+    /// With `until_started`, it is enough that its containers have started.
+    Running { id: String, name: String, generation: u64, until_started: bool },
     /// The service with this id no longer exists.
     Removed { id: String, name: String },
     /// No instance is left on the node with this id.
@@ -59,7 +60,13 @@ impl WaitGoal {
             id: service.id.clone(),
             name: name(service).to_owned(),
             generation: service.generation,
+            until_started: false,
         }
+    }
+
+    pub fn started(service: &Service) -> Self {
+        let (id, name) = (service.id.clone(), name(service).to_owned());
+        Self::Running { id, name, generation: service.generation, until_started: true }
     }
 
     fn name(&self) -> &str {
@@ -140,7 +147,7 @@ pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<()
     }
     loop {
         let looked = Instant::now();
-        let standings = view.check_goals(app, args.until_ready && app.conventions.succeeds_at_start).await?;
+        let standings = view.check_goals(app).await?;
         let mut open = standings.iter().filter(|standing| !standing.reached).peekable();
         let is_converged = open.peek().is_none();
         let period = open.try_fold(Duration::ZERO, |longest, one| Some(one.startup_period?.max(longest)));
@@ -270,16 +277,16 @@ impl<'a> GoalTracker<'a> {
         }
     }
 
-    async fn check_goals(&self, app: &App, until_started: bool) -> Result<Vec<GoalStatus>, Failure> {
+    async fn check_goals(&self, app: &App) -> Result<Vec<GoalStatus>, Failure> {
         let mut standings = Vec::new();
         for goal in &self.goals {
             let standing = match goal {
-                WaitGoal::Running { id, name, generation } => {
+                WaitGoal::Running { id, name, generation, until_started } => {
                     let service = found(app.api.service(id).await)?.filter(|service| !service.deleting);
                     let service = service
                         .ok_or_else(|| Failure::Failed(format!("{name} has been removed by someone else")))?;
                     match of_running(name, *generation, &service) {
-                        _ if until_started && has_started(&service, &self.of_service(id)) => {
+                        _ if *until_started && has_started(&service, &self.of_service(id)) => {
                             GoalStatus::new(format!("{name} started"), true)
                         }
                         standing => standing,

@@ -16,7 +16,7 @@ use skein_compose::{
     service_name,
 };
 use skein_output::service::{is_run, name};
-use skein_proto::v1::Service;
+use skein_proto::v1::{ComposeDialect, Service};
 
 use crate::{
     app::App,
@@ -237,13 +237,14 @@ impl Project {
     /// Reads the file that the cluster has stored with the latest deployment; `None` = nothing is deployed. The result
     /// describes the project, but must not be deployed, because this directory lacks its paths.
     pub async fn read_deployed(&self, app: &App) -> Result<Option<Stack>, Failure> {
-        let text = match app.api.deployed_definition(&self.stack, 0).await {
+        let deployment = match app.api.deployed_definition(&self.stack, 0).await {
             Err(failure) if failure.is_not_found() => return Ok(None),
-            result => result?.0.compose_file,
+            result => result?.0,
         };
-        if text.is_empty() {
+        if deployment.dialect() != ComposeDialect::Project || deployment.compose_file.is_empty() {
             return Err(no_file());
         }
+        let text = deployment.compose_file;
         let files = [ComposeSource { name: format!("the deployment of {}", self.stack), text }];
         let input = ComposeInput { files: &files, ..self.input(Some(&self.name)) };
         project::read(&input, &self.options(&[])).map(Some).map_err(Failure::File)

@@ -316,10 +316,13 @@ impl Executor {
                 let awaits_paths = host_paths::require_existing(mounts, data, is_restart);
                 Box::pin(self.localize(assignment, &mut config)).await?;
                 let _permit = heavy.acquire().await;
-                return with_timeout(STEP_LIMIT, self.reuse_or_create(kept.as_deref(), &config))
+                let container = with_timeout(STEP_LIMIT, self.reuse_or_create(kept.as_deref(), &config))
                     .await
-                    .map(ActionOutput::Created)
-                    .map_err(|error| if awaits_paths { host_paths::wait_if_missing(error) } else { error });
+                    .map_err(|error| if awaits_paths { host_paths::wait_if_missing(error) } else { error })?;
+                if assignment.never_starts {
+                    self.claim_name(assignment.instance, &container).await;
+                }
+                return Ok(ActionOutput::Created(container));
             }
             EngineAction::Start { instance, container } => {
                 self.shared.gate.wait(*instance).await?;

@@ -40,14 +40,17 @@ impl DockerComposeCall {
 
 /// Rejects a command that is meant for another machine's Docker, because it would change this machine's cluster.
 pub fn check_local_engine(environment: &BTreeMap<String, String>) -> Result<(), String> {
-    let variable = |name| Some((name, environment.get(name).filter(|value| !value.is_empty())?));
-    let remote = variable("DOCKER_HOST")
-        .filter(|(_, host)| !host.starts_with("unix:"))
-        .or_else(|| variable("DOCKER_CONTEXT").filter(|(_, context)| *context != "default"));
-    let Some((name, value)) = remote else { return Ok(()) };
+    let variable = |name| environment.get(name).filter(|value| !value.is_empty()).cloned();
+    // In Docker's order of precedence.
+    let (engine, remedy) = match (variable("DOCKER_HOST"), variable("DOCKER_CONTEXT")) {
+        (Some(host), _) => (Some(host).filter(|host| !host.starts_with("unix:")), "unset DOCKER_HOST"),
+        (None, Some(context)) => (Some(context), "unset DOCKER_CONTEXT"),
+        (None, None) => (docker_setting(environment, "currentContext"), "docker context use default"),
+    };
+    let Some(engine) = engine.filter(|name| name != "default") else { return Ok(()) };
     Err(format!(
-        "{name} selects {value}, but this docker-compose is Skein, and would use the cluster on this machine\n\
-         next: unset {name}, or select a cluster with skein login"
+        "Docker uses {engine}, but this docker-compose is Skein, and would use the cluster on this machine\n\
+         next: {remedy}, or select a cluster with skein login"
     ))
 }
 
@@ -93,5 +96,14 @@ mod tests {
         ] {
             assert_eq!(check_local_engine(&variables(environment)).is_ok(), is_local, "{environment}");
         }
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("config.json"), r#"{"currentContext": "production"}"#).unwrap();
+        let mut environment =
+            BTreeMap::from([("DOCKER_CONFIG".to_owned(), directory.path().display().to_string())]);
+        assert!(
+            check_local_engine(&environment).is_err_and(|error| error.contains("docker context use default"))
+        );
+        environment.extend(variables("DOCKER_CONTEXT=default"));
+        assert_eq!(check_local_engine(&environment), Ok(()));
     }
 }

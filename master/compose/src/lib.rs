@@ -26,7 +26,7 @@ pub use document::profiles::PROFILES_VARIABLE;
 pub use input::{ComposeInput, ComposeSource};
 pub use names::service_name;
 pub use pool::{DEFAULT_HOLD, pools};
-pub use service::build::ImageBuild;
+pub use service::build::{ImageBuild, default_image};
 pub use service::build_secrets::{BuildSecret, BuildSecrets};
 pub use service::configs_and_secrets::StackFile;
 pub use service::develop::WatchRule;

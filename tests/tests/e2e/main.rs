@@ -185,6 +185,7 @@ fn data_tests() -> Vec<MachineTest> {
         projects::containers::a_sidecar_follows_the_processes_of_its_service,
         projects::containers::a_pause_lasts_until_a_user_ends_it,
         projects::containers::watch_applies_edits_and_keeps_other_files,
+        projects::containers::docker_runs_skein_as_its_compose_plugin,
         projects::project_files_move_and_never_replace_what_a_container_wrote,
         projects::homes::a_project_on_a_node_stays_in_its_directory,
         data::a_drain_treats_mounts_as_documented,

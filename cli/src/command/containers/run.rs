@@ -118,7 +118,9 @@ pub async fn wait_until_started(
     args: &RunOptions,
 ) -> Result<Option<String>, Failure> {
     match timeout(args.wait_timeout, wait_for(app, job, |one| phase(one) > Phase::Starting)).await {
-        Ok(Ok(instance)) if phase(&instance) == Phase::Rejected => outcome(&instance).map(|()| None),
+        Ok(Ok(instance)) if has_terminated(&instance) && exit_code(&instance).is_none() => {
+            outcome(&instance).map(|()| None)
+        }
         Ok(Ok(instance)) => Ok(instance.observed.map(|observed| observed.container_id)),
         // With --rm, a short command is already gone.
         Ok(Err(failure)) if failure.is_not_found() && args.rm => Ok(None),
@@ -183,10 +185,15 @@ async fn attend(app: &App, job: &Service, args: &RunOptions, keep: &mut bool) ->
     outcome(&ended.map_err(|_| Failure::Failed(format!("{name} did not report an exit code")))??)
 }
 
+/// `None` = the process has not started.
+fn exit_code(instance: &Instance) -> Option<i64> {
+    instance.observed.as_ref()?.exit_code.filter(|_| phase(instance) != Phase::Rejected)
+}
+
 fn outcome(instance: &Instance) -> Result<(), Failure> {
-    match instance.observed.as_ref().and_then(|observed| observed.exit_code) {
-        Some(code) if phase(instance) != Phase::Rejected => exec::exit_with(code.try_into().unwrap_or(1)),
-        _ => Err(Failure::Failed(format!("{} failed: {}", instance.name, message(instance)))),
+    match exit_code(instance) {
+        Some(code) => exec::exit_with(code.try_into().unwrap_or(1)),
+        None => Err(Failure::Failed(format!("{} failed: {}", instance.name, message(instance)))),
     }
 }
 

@@ -226,8 +226,17 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         }
         Some(command) => command,
     };
+    Box::pin(run_command(app, &selection, command, dry_run)).await
+}
+
+async fn run_command(
+    app: &App,
+    selection: &ProjectArgs,
+    command: ComposeCommand,
+    dry_run: bool,
+) -> Result<(), Failure> {
     let effect = command.effect();
-    let project = async || Box::pin(earlier_name::settle(app, find(app, &selection, effect)?, effect)).await;
+    let project = async || Box::pin(earlier_name::settle(app, find(app, selection, effect)?, effect)).await;
     if let Some((action, keys)) = command.skipped_by_dry_run().filter(|_| dry_run) {
         let project = project().await?;
         project.existing(app, keys).await?;
@@ -265,14 +274,14 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Run(args) => Box::pin(one_off::run(app, project().await?, *args)).await,
         ComposeCommand::Exec(args) => Box::pin(containers::exec(app, &project().await?, args)).await,
         ComposeCommand::Attach(args) => Box::pin(containers::attach(app, &project().await?, &args)).await,
-        ComposeCommand::Cp(args) => Box::pin(cp(app, &selection, project().await?, &args)).await,
+        ComposeCommand::Cp(args) => Box::pin(cp(app, selection, project().await?, &args)).await,
         ComposeCommand::Commit(args) => Box::pin(snapshot::commit(app, &project().await?, &args)).await,
         ComposeCommand::Export(args) => Box::pin(snapshot::export(app, &project().await?, &args)).await,
         ComposeCommand::Build(args) => Box::pin(build::run(app, &project().await?, &args, dry_run)).await,
         ComposeCommand::Pull(args) => {
             pull::pull(app, &project().await?.read(app, &args.names, args.include_deps)?, &args).await
         }
-        ComposeCommand::Push(args) => build::push(app, &find(app, &selection, effect)?, &args, dry_run).await,
+        ComposeCommand::Push(args) => build::push(app, &find(app, selection, effect)?, &args, dry_run).await,
         ComposeCommand::Watch(args) => Box::pin(watch::run(app, &project().await?, args)).await,
         ComposeCommand::Ps(args) => ps::run(app, &project().await?, &args).await,
         ComposeCommand::Logs(args) => Box::pin(logs::run(app, &project().await?, args)).await,
@@ -286,7 +295,7 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Volumes(args) => inspect::volumes(app, &project().await?, &args).await,
         ComposeCommand::Port(args) => inspect::port(app, &project().await?, &args).await,
         ComposeCommand::Ls(args) => inspect::ls(app, &args).await,
-        ComposeCommand::Config(args) => config::run(app, Project::find(app, &selection)?, &args),
+        ComposeCommand::Config(args) => config::run(app, Project::find(app, selection)?, &args),
         ComposeCommand::Version(args) => version::run(app, &args),
     }
 }

@@ -62,6 +62,11 @@ pub async fn docker_run_joins_exactly_one_network() -> Result<()> {
     Ok(())
 }
 
+pub async fn docker_runs_skein_as_its_compose_plugin() -> Result<()> {
+    start("plugin").await?.0.machines.passed();
+    Ok(())
+}
+
 pub async fn watch_applies_edits_and_keeps_other_files() -> Result<()> {
     start("watches").await?.0.machines.passed();
     Ok(())

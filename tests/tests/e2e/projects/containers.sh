@@ -434,4 +434,44 @@ END
     [ "$(compose exec -T app cat /run/secrets/key)" = hidden ]
 }
 
+labelled() { docker ps -a --format '{{.Names}}' -f "label=com.docker.compose.$1" -f "label=com.docker.compose.$2"; }
+
+plugin() {
+    export DOCKER_CONFIG=/opt/docker SKEIN_CONTEXTS=/mnt/ann.toml
+    mkdir -p $DOCKER_CONFIG/cli-plugins
+    ln -s "$(command -v skein)" $DOCKER_CONFIG/cli-plugins/docker-compose
+    cat >compose.yaml <<'END'
+services:
+  web: { image: "box:1", pull_policy: never, init: true, scale: 2, command: sleep 9999 }
+  check: { image: "box:1", pull_policy: never, command: sh -c 'echo result; echo problem >&2; exit 7' }
+  typo: { image: "box:1", pull_policy: never, restart: always, command: /missing }
+END
+    docker compose up -d web
+    [ "$(labelled service=web container-number=2)" = shop-web-2 ]
+    docker compose up check >out 2>err
+    [ "$(cat out)" = $'check-1  | result\ncheck-1 exited with code 7' ]
+    grep -x 'check-1  | problem' err
+    [ "$(docker wait "$(docker compose run -d check)")" = 7 ]
+    if docker compose run check </dev/null; then return 1; fi
+    [ "$(labelled service=check oneoff=True | grep -c '^shop-check-run-')" = 2 ]
+    if docker compose up -d typo 2>err; then return 1; fi
+    grep /missing err
+    if docker compose run -d typo; then return 1; fi
+    docker compose down --remove-orphans
+
+    printf 'FROM box:1\nCMD ["sh", "-c", "trap : TERM; touch /up; while :; do sleep 1; done"]\n' >Dockerfile
+    echo 'services: { app: { build: ., stop_grace_period: 10m } }' >compose.yaml
+    docker compose create
+    docker cp Dockerfile shop-app-1:/
+    $DOCKER_CONFIG/cli-plugins/docker-compose up 2>err &
+    eventually docker exec shop-app-1 test -e /up
+    kill $!
+    eventually shows app stopping
+    kill $!
+    wait $! || [ $? = 130 ]
+    shows app 'Exited .137'
+    (cd / && docker compose -p shop down --rmi local)
+    [ -z "$(docker images -q shop-app)" ]
+}
+
 "$part"

@@ -79,6 +79,18 @@ async fn up_succeeds_once_the_containers_have_started() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_migration_fails_up_although_its_dependent_runs() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    let web = "web: { image: 'a:1', depends_on: { migrate: { condition: service_completed_successfully } } }";
+    for code in [0, 1] {
+        shop.write(&format!("migrate: {{ image: 'a:{code}' }}, {web}"))?;
+        let output = shop.with_exit(shop.docker_output("up -d", &[]), "migrate", 0, code.into()).await?;
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_attached_up_has_the_output_and_the_code_of_docker_compose() -> Result<()> {
     let shop = Shop::up("db: { image: 'a:1' }").await?;
     shop.write("db: { image: 'a:1' }, tests: { image: 'a:1' }")?;

@@ -5,7 +5,7 @@ use std::{fs, process::Output, time::Duration};
 use anyhow::{Result, ensure};
 use skein_agent_core::container::ContainerHealth;
 use skein_common::InstanceId;
-use skein_tests::wait;
+use skein_tests::{process::TestProcess, wait};
 
 use super::Shop;
 
@@ -61,6 +61,52 @@ async fn the_exit_code_is_that_of_the_stopped_container() -> Result<()> {
     shop.cluster.engine("n1")?.set_faults(|faults| faults.latency.stop = LIMIT);
     let output = shop.with_exit(shop.output("compose up -t 1 --exit-code-from tests"), "db", 0, 3).await?;
     assert_eq!(output.status.code(), Some(137), "{output:?}");
+
+    // Tests that end gracefully have not passed if the database has crashed.
+    let engine = shop.cluster.engine("n1")?;
+    let crash = async {
+        let (tests, db) = (shop.running("tests").await?, shop.running("db").await?);
+        let stops = engine.calls().stop;
+        ensure!(engine.exit(db, 3));
+        wait::until("a stop", LIMIT, async || wait::expect(engine.calls().stop > stops, String::new)).await?;
+        ensure!(engine.exit(tests, 0));
+        engine.set_faults(|faults| faults.latency.stop = Duration::ZERO);
+        Ok(())
+    };
+    let (output, ()) = tokio::try_join!(shop.output("compose up -t 5 --exit-code-from tests"), crash)?;
+    assert_eq!(output.status.code(), Some(143), "{output:?}");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_up_ends_after_the_last_replica() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.write("db: { image: 'a:1' }, many: { image: 'a:1', scale: 4 }")?;
+    shop.cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(100), 0)));
+    for _ in 0..4 {
+        let output = shop.output("compose up many").await?;
+        let exits = String::from_utf8_lossy(&output.stderr).matches("exited with code 0").count();
+        ensure!(output.status.success() && exits == 4, "{output:?}");
+    }
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn up_outlasts_a_stop_from_elsewhere() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    let (engine, directory) = (shop.cluster.engine("n1")?, shop.directory.path());
+    engine.set_faults(|faults| faults.latency.stop = Duration::from_secs(3));
+    let line =
+        format!("-m {} compose --project-directory {} up", shop.cluster.api_address(0), directory.display());
+    let mut up = TestProcess::new("up", "skein", line.split(' ').map(Into::into).collect(), directory)?;
+    up.start()?;
+    wait::until("up is attached", LIMIT, async || {
+        wait::expect(up.output().contains("1/1 ready"), || up.tail())
+    })
+    .await?;
+    let ended = async { Ok((up.ended().await?, engine.running())) };
+    let ((status, running), _) = tokio::try_join!(ended, shop.succeeds("compose stop"))?;
+    assert_eq!((status.code(), running), (Some(0), 0));
     shop.cluster.stop().await
 }
 
@@ -98,6 +144,10 @@ async fn a_detached_run_and_a_scale_down_return_with_their_result() -> Result<()
     assert_eq!(engine.running(), 2);
     engine.set_faults(|faults| faults.reject_create = Some("no such device".into()));
     shop.fails("compose run -d web", "no such device").await?;
+    engine.set_faults(|faults| {
+        (faults.reject_create, faults.fail_start) = (None, Some("no such program".into()));
+    });
+    shop.fails("compose run -d web", "no such program").await?;
     shop.cluster.stop().await
 }
 
@@ -106,18 +156,25 @@ async fn without_a_file_the_deployment_declares_dependents_and_volumes() -> Resu
     let shop = Shop::up("db: { image: 'a:1' }").await?;
     let (engine, directory) = (shop.cluster.engine("n1")?, shop.directory.path());
     engine.keep_volumes_in(directory);
-    let volumes = [engine.foreign_volume("shop_rows")?, engine.foreign_volume("shop_archive")?];
+    let volumes = [
+        engine.foreign_volume("shop_rows")?,
+        engine.foreign_volume("shop_archive")?,
+        engine.foreign_volume("photos")?,
+    ];
     let file = "services:
-      db: { image: 'a:1', volumes: ['rows:/rows', 'archive:/archive'] }
+      db: { image: 'a:1', volumes: ['rows:/rows', 'archive:/archive', 'photos:/photos'] }
       web: { image: 'a:1', depends_on: { db: { restart: true } } }
-volumes: { rows: {}, archive: { external: true, name: shop_archive } }";
+volumes: { rows: {}, archive: { external: true, name: shop_archive }, photos: { name: photos } }";
     fs::write(directory.join("compose.yaml"), file)?;
     shop.succeeds("compose up -d").await?;
     fs::remove_file(directory.join("compose.yaml"))?;
     assert_eq!(shop.succeeds("compose restart db").await?, "shop_db restarting\nshop_web restarting\n");
     for _ in 0..2 {
         shop.succeeds("compose -p shop down --volumes").await?;
-        assert_eq!(volumes.each_ref().map(|one| one.exists()), [false, true]);
+        assert_eq!(volumes.each_ref().map(|one| one.exists()), [false, true, true]);
     }
+    fs::write(directory.join("stack.yaml"), "services: { db: { image: 'a:1' } }")?;
+    shop.succeeds("stack deploy -d -c stack.yaml other").await?;
+    shop.fails("compose -p other down --volumes", "no compose.yaml").await?;
     shop.cluster.stop().await
 }

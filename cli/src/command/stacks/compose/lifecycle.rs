@@ -11,8 +11,12 @@ mod signals;
 
 use std::time::Duration;
 
-use skein_common::{image::with_tag, service::RestartCondition, signal::Signal};
-use skein_compose::{Stack, StackService};
+use skein_common::{
+    image::{is_pushed, with_tag},
+    service::RestartCondition,
+    signal::Signal,
+};
+use skein_compose::{Stack, default_image, stack::image_pins::pinned_name};
 use skein_output::{instance, service::name, text::printable};
 use skein_proto::{
     convert::duration_to_wire,
@@ -24,7 +28,7 @@ use self::{
     args::RemovedImages,
     selection::{SelectedServices, is_disposable, select},
 };
-use super::{activity::is_active, ps};
+use super::{activity::is_active, outcome, ps};
 use crate::{
     app::App,
     command::stacks::stack,
@@ -70,6 +74,13 @@ async fn stop_selected(
         legacy::lifecycle::warn_of_timeout(app, timeout);
         legacy::lifecycle::stop(app, &services).await?
     };
+    // A stop that is under way keeps its grace period.
+    let is_stopping = |one: &&Service| one.stopped && one.status.as_ref().is_some_and(|own| own.stopping > 0);
+    for service in services.iter().filter(|_| timeout.duration() == Some(Duration::ZERO)).filter(is_stopping)
+    {
+        // The container may have exited in the meantime, and the wait reports one that has not.
+        let _failed = signals::send(app, service, Signal::KILL).await;
+    }
     follow(app, &stopped, "stopping", &wait_for_stops(&services, timeout)).await
 }
 
@@ -232,15 +243,22 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
     };
     let mut built = Vec::new();
     if args.volumes || args.rmi.is_some() {
-        let stack = Box::pin(declared(app, project, &args.names)).await?;
-        let loses_image = |service: &&StackService| match args.rmi {
-            Some(RemovedImages::Local) => service.build.as_ref().is_some_and(|build| build.is_unnamed),
-            which => which.is_some(),
-        };
-        request.images =
-            stack.services.iter().filter(loses_image).map(|one| one.spec.container.image.clone()).collect();
-        let builds = stack.services.iter().filter(|one| one.build.is_some());
-        built.extend(builds.filter(loses_image).map(|one| with_tag(&one.spec.container.image)));
+        let stack = Box::pin(declared(app, project, args)).await?;
+        for service in stack.services.iter().filter(|_| args.rmi.is_some()) {
+            // A deployment has no `build`, but its images have kept their names.
+            let name = pinned_name(&service.spec).unwrap_or(&service.spec.container.image);
+            let is_unnamed = service.build.as_ref().map_or_else(
+                || {
+                    is_pushed(&service.spec.container.image)
+                        && name == default_image(&stack.name, &service.key)
+                },
+                |build| build.is_unnamed,
+            );
+            if is_unnamed || args.rmi == Some(RemovedImages::All) {
+                request.images.push(name.to_owned());
+                built.extend((is_unnamed || service.build.is_some()).then(|| with_tag(name)));
+            }
+        }
         let active: Vec<_> = stack.services.iter().map(|one| &one.spec).collect();
         let mut others: Vec<_> = project.deployed(app, &[]).await?.iter().filter_map(spec_of).collect();
         others.retain(|other| {
@@ -275,8 +293,9 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
     Ok(())
 }
 
-/// These services, or all, as the files declare them. Without files, the deployment does.
-async fn declared(app: &App, project: &Project, keys: &[String]) -> Result<Stack, Failure> {
+/// The selected services as the files declare them. Without files, the deployment does.
+async fn declared(app: &App, project: &Project, args: &DownArgs) -> Result<Stack, Failure> {
+    let keys = &args.names;
     if project.has_files() {
         return project.read(app, keys, false);
     }
@@ -284,6 +303,15 @@ async fn declared(app: &App, project: &Project, keys: &[String]) -> Result<Stack
         app.terminal.note("without a file or a deployment, volumes and images stay: see skein volume ls");
         return Ok(Stack::without_files(&project.stack));
     };
+    // A volume with a name of its own may be older than the project, and no file is at hand to check that.
+    let document = stack.document();
+    let declared = document["volumes"].as_object().into_iter().flatten();
+    for name in declared.filter_map(|(_, volume)| volume["name"].as_str()) {
+        if stack.volumes.extract_if(.., |own| own == name).count() > 0 && args.volumes {
+            app.terminal
+                .note(&printable(&format!("keeping {name}; to delete it, run skein volume rm {name}")));
+        }
+    }
     if !keys.is_empty() {
         stack.select(keys, false);
     }
@@ -405,5 +433,5 @@ async fn follow(app: &App, services: &[Service], activity: &str, wait: &WaitArgs
     for service in services {
         app.print_done(service, &format!("{} {activity}", name(service)))?;
     }
-    progress::wait(app, services.iter().map(WaitGoal::running).collect(), wait).await
+    progress::wait(app, outcome::goals(app, services, wait), wait).await
 }

@@ -39,6 +39,7 @@ use crate::{
     transfer,
 };
 
+pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// How often the deployment is tried while others change the project.
 const MAX_ATTEMPTS: u32 = 5;
 /// How long the container of a command without `--rm` stays. Without a limit, a cron job would fill the cluster's state.
@@ -206,7 +207,7 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
 
 /// Otherwise the container's name and its label `service` are derived from the job's name.
 fn name_as_docker_compose(spec: &mut ServiceSpec, key: &str, run_name: &mut String) {
-    spec.container.labels.insert("com.docker.compose.service".to_owned(), key.to_owned());
+    spec.container.labels.insert(SERVICE_LABEL.to_owned(), key.to_owned());
     if run_name.is_empty() && spec.name.len() <= MAX_OWNER_NAME {
         *run_name = format!("{:06x}", rand::random::<u32>() >> 8);
         let name = format!("{}-{key}-run-{run_name}", spec.stack());
@@ -268,14 +269,22 @@ fn make_idle(spec: &mut ServiceSpec, yields_ports: bool) {
     }
 }
 
+async fn reject_paused_dependencies(
+    app: &App,
+    project: &Project,
+    stack: &Stack,
+    deployed: &[Service],
+    key: &str,
+) -> Result<(), Failure> {
+    let mut paused = pause::find(app, deployed).await?;
+    paused.retain(|one| stack.services.iter().any(|own| own.spec.name == one.service_name && own.key != key));
+    pause::reject_start(project, &paused)
+}
+
 async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<PreparedRun, Failure> {
     let mut stack = project.read(app, args.keys(), !args.no_deps)?;
     let deployed = project.deployed(app, &[]).await?;
-    let mut paused = pause::find(app, &deployed).await?;
-    paused.retain(|one| {
-        stack.services.iter().any(|own| own.spec.name == one.service_name && own.key != args.words[0])
-    });
-    pause::reject_start(&project, &paused)?;
+    reject_paused_dependencies(app, &project, &stack, &deployed, &args.words[0]).await?;
     if app.conventions.keeps_runs {
         let known = app.api.services(&[(STACK_LABEL, &project.stack)]).await?;
         orphans::settle(app, &project, &stack, &known, args.remove_orphans, false).await?;

@@ -7,11 +7,11 @@ use std::{convert::Infallible, time::Duration};
 use skein_common::service::{DependencyCondition, ServiceSpec, service_key};
 use skein_compose::{STACK_LABEL, Stack};
 use skein_output::{
-    instance::{is_wanted, message},
-    service::name,
+    instance::{self, is_wanted, message},
+    service::{name, state},
     text::printable,
 };
-use skein_proto::v1::{Deployment, Desired, Instance, Service};
+use skein_proto::v1::{DeployedChange, DeployedService, Deployment, Desired, Instance, RunState, Service};
 use tokio::time::sleep;
 
 use super::{deploy::find, ps};
@@ -26,7 +26,7 @@ use crate::{
 const POLL: Duration = Duration::from_millis(300);
 const LOG_LINES: u32 = 20;
 
-/// Waits as `options` say, but fails as soon as a dependency is unhealthy.
+/// Waits as `options` say, but fails as soon as a container shows that this is in vain.
 pub async fn wait(
     app: &App,
     stack: &Stack,
@@ -37,72 +37,103 @@ pub async fn wait(
         if !(options.wait.until_ready && app.conventions.succeeds_at_start) {
             return apply::wait(app, stack, started, options).await;
         }
-        let deployed = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
-        let own = stack.services.iter().filter_map(|one| find(&deployed, &one.spec.name));
-        progress::wait(app, own.map(WaitGoal::running).collect(), &options.wait).await?;
+        let mut own = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        own.retain(|one| stack.services.iter().any(|listed| listed.spec.name == name(one)));
+        // As for the masters, a service that has lost its node must not block the deployment of others.
+        let is_stranded = |one: &mut Service| {
+            let is_unchanged =
+                |own: &DeployedService| own.name == name(one) && own.change() == DeployedChange::Unchanged;
+            started.services.iter().any(is_unchanged)
+                && matches!(state(one), RunState::Pending | RunState::Unknown)
+                && !one.waits_for_dependencies
+                && one.status.as_ref().is_some_and(|status| !status.message.is_empty())
+        };
+        for one in own.extract_if(.., is_stranded) {
+            let cause = one.status.as_ref().map(|status| printable(&status.message)).unwrap_or_default();
+            app.terminal.print_stderr(&format!("warning: not waiting for {}: {cause}", name(&one)));
+        }
+        progress::wait(app, goals(app, &own, &options.wait), &options.wait).await?;
         apply::check_result(app, stack, options).await
     };
     tokio::select! {
         result = Box::pin(ended) => result,
         // The result of a rollback matters more, and only the masters decide it.
-        Err(failure) = Box::pin(watch_dependencies(app, stack)), if !options.rollback_on_failure => Err(failure),
+        Err(failure) = Box::pin(watch_containers(app, stack, started)), if !options.rollback_on_failure => Err(failure),
     }
 }
 
-/// The names of the services that `spec` cannot start without, and that must become healthy.
-fn awaited(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
-    let healthy = spec.depends_on.iter().filter(|one| one.condition == DependencyCondition::Healthy);
-    healthy.map(|one| one.service.as_str()).filter(|name| !spec.can_start_without(name))
+/// Even where a start is enough, a dependency must meet its condition, although its dependents may be running already.
+pub fn goals(app: &App, services: &[Service], wait: &WaitArgs) -> Vec<WaitGoal> {
+    let specs: Vec<_> = services.iter().filter_map(spec_of).collect();
+    let conditions = [DependencyCondition::Healthy, DependencyCondition::CompletedSuccessfully];
+    let needed: Vec<_> =
+        specs.iter().flat_map(|spec| conditions.iter().flat_map(|one| awaited(spec, *one))).collect();
+    let goal =
+        |one| match wait.until_ready && app.conventions.succeeds_at_start && !needed.contains(&name(one)) {
+            true => WaitGoal::started(one),
+            false => WaitGoal::running(one),
+        };
+    services.iter().map(goal).collect()
 }
 
-async fn watch_dependencies(app: &App, stack: &Stack) -> Result<Infallible, Failure> {
-    let mut names: Vec<_> = stack.services.iter().flat_map(|one| awaited(&one.spec)).collect();
-    names.retain(|name| stack.services.iter().any(|one| one.spec.name == *name));
-    if names.is_empty() {
+/// The names of the services that `spec` cannot start without, and that must meet this condition.
+fn awaited(spec: &ServiceSpec, condition: DependencyCondition) -> impl Iterator<Item = &str> {
+    let found = spec.depends_on.iter().filter(move |one| one.condition == condition);
+    found.map(|one| one.service.as_str()).filter(|name| !spec.can_start_without(name))
+}
+
+async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Result<Infallible, Failure> {
+    let specs = || stack.services.iter().map(|one| &one.spec);
+    let needed: Vec<_> = specs().flat_map(|spec| awaited(spec, DependencyCondition::Healthy)).collect();
+    // Otherwise the masters report exits and failed starts, as the failure of the deployment.
+    let with_starts = app.conventions.succeeds_at_start;
+    let watched: Vec<_> = specs().filter(|spec| with_starts || needed.contains(&&*spec.name)).collect();
+    if watched.is_empty() {
         return std::future::pending().await;
     }
+    // The cause of an earlier failure may have been fixed, which only the next attempt shows.
+    let is_recent = |one: &Instance| {
+        let times = [started.created_at, one.observed.as_ref().and_then(|observed| observed.at)];
+        times.map(|time| time.map(|at| (at.seconds, at.nanos))).is_sorted()
+    };
     loop {
         sleep(POLL).await;
-        for service in app
-            .api
-            .services(&[(STACK_LABEL, &stack.name)])
-            .await?
-            .iter()
-            .filter(|one| names.contains(&name(one)))
-        {
+        let deployed = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        for (spec, service) in watched.iter().filter_map(|spec| Some((spec, find(&deployed, &spec.name)?))) {
+            let is_needed = needed.contains(&&*spec.name);
             let instances = app.api.instances(&service.id, "").await?;
-            // Otherwise the masters report an exit, as the failure of the deployment.
-            let with_exits = app.conventions.succeeds_at_start;
-            let Some((one, problem)) = failed_dependency(service, &instances, with_exits) else { continue };
+            // A container that is about to be replaced does not count, because the deployment may be its fix.
+            let mut current = instances.iter().filter(|one| is_wanted(one) && is_current(service, one));
+            let found = current
+                .find_map(|one| Some((one, problem(spec, one, is_needed, with_starts && is_recent(one))?)));
+            let Some((one, problem)) = found else { continue };
             progress::print_log_tail(app, service, LOG_LINES).await;
-            let (container, key) =
-                (ps::container_name(service, one), service_key(&stack.name, name(service)));
-            let unmet = UnmetGoal {
-                name: name(service).to_owned(),
-                obstacle: UnmetGoalReason::DependencyFailed,
-                message: printable(&format!("the dependency {container} {problem}: {}", message(one))),
-                next: format!("skein compose logs {key}; its dependents start once it is healthy"),
+            let (role, obstacle) = match is_needed {
+                true => ("the dependency ", UnmetGoalReason::DependencyFailed),
+                false => ("", UnmetGoalReason::InstancesFailed),
             };
-            return Err(progress::not_converged(app, vec![unmet]));
+            let container = ps::container_name(service, one);
+            let message = printable(&format!("{role}{container} {problem}: {}", message(one)));
+            let next = format!("skein compose logs {}", service_key(&stack.name, &spec.name));
+            return Err(progress::not_converged(
+                app,
+                vec![UnmetGoal { name: spec.name.clone(), obstacle, message, next }],
+            ));
         }
     }
 }
 
-/// A container that is about to be replaced does not count, because the deployment may be its fix.
-fn failed_dependency<'a>(
-    service: &Service,
-    instances: &'a [Instance],
-    with_exits: bool,
-) -> Option<(&'a Instance, &'static str)> {
-    let spec = spec_of(service);
-    let mut current = instances.iter().filter(|one| is_wanted(one) && is_current(service, one));
-    current.find_map(|one| match (ps::state(one), ps::health(one, spec.as_ref())) {
-        (_, "unhealthy") => Some((one, "is unhealthy")),
-        ("exited" | "restarting", _) if with_exits && ps::exit_code(one).is_some_and(|code| code != 0) => {
-            Some((one, "has exited"))
-        }
-        _ => None,
-    })
+/// `is_needed` tells whether others wait for it to become healthy.
+fn problem(spec: &ServiceSpec, one: &Instance, is_needed: bool, with_starts: bool) -> Option<&'static str> {
+    let must_stay_up = is_needed || !spec.container.options().post_start.is_empty();
+    let is_down =
+        matches!(ps::state(one), "exited" | "restarting") || instance::state(one) == RunState::Failing;
+    match ps::exit_code(one) {
+        _ if is_needed && ps::health(one, Some(spec)) == "unhealthy" => Some("is unhealthy"),
+        _ if !with_starts || !is_down || ps::is_up(one) => None,
+        None => Some("has failed to start"),
+        Some(code) => (code != 0 && must_stay_up).then_some("has exited"),
+    }
 }
 
 /// Waits until Docker no longer lists the replicas that a scale-down has dropped. A worker may finish a long job first,

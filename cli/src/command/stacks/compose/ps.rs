@@ -19,7 +19,7 @@ use skein_output::{
 };
 use skein_proto::v1::{Instance, Observed, Phase, RunState, Service};
 
-use super::format;
+use super::{format, one_off::SERVICE_LABEL};
 use crate::{
     app::App, docker_compat::entry_point::docker_setting, failure::Failure, images::spec_of, project::Project,
 };
@@ -208,9 +208,13 @@ pub fn image_name<'a>(spec: Option<&'a ServiceSpec>, one: &'a Instance) -> &'a s
     written.or_else(|| one.image.split('@').next()).unwrap_or_default()
 }
 
-/// The name of the container in Docker. A run has only that of its instance.
+/// The name of the container in Docker. A run has only that of its instance, unless it was named as by Docker Compose.
 pub fn container_name(service: &Service, one: &Instance) -> String {
-    let spec = spec_of(service).filter(|spec| spec.container.is_kept() && !is_run(service));
+    let is_named = |spec: &ServiceSpec| {
+        spec.container.labels.contains_key(SERVICE_LABEL) && spec.known_labels().container_name().is_some()
+    };
+    let spec = spec_of(service)
+        .filter(|spec| if is_run(service) { is_named(spec) } else { spec.container.is_kept() });
     spec.map_or_else(|| one.name.clone(), |spec| spec.container_name(one.slot))
 }
 

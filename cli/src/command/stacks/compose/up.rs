@@ -28,7 +28,7 @@ use crate::{
         monitoring::explain::availability, stacks::apply::DeploymentOptions, workloads::service::parse_scale,
     },
     failure::Failure,
-    progress::{self, WaitArgs, WaitGoal},
+    progress::{self, WaitArgs},
     project::Project,
     stop_timeout::StopTimeout,
 };
@@ -244,8 +244,8 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
                 Box::pin(availability::summarize(app, &stack)).await;
             }
         }
-        let others = changed.iter().chain(&kept.active).map(WaitGoal::running);
-        progress::wait(app, others.collect(), &options.wait).await?;
+        let others = [&changed[..], &kept.active].concat();
+        progress::wait(app, outcome::goals(app, &others, &options.wait), &options.wait).await?;
         if args.no_start && app.conventions.creates_containers {
             let deployed = project.existing(app, &keys).await?;
             try_join_all(deployed.iter().map(|one| containers::create_missing(app, project, one))).await?;

@@ -33,7 +33,7 @@ use crate::{
 
 const POLL: Duration = Duration::from_millis(300);
 const EXIT_INTERRUPTED: u8 = 130;
-/// The result if the service of `--exit-code-from` was stopped before it had started.
+/// The result if the service of `--exit-code-from` was stopped, and has no result of its own.
 const EXIT_TERMINATED: i64 = 143;
 
 /// One exit of a container: its instance, and the attempt that has ended.
@@ -42,6 +42,12 @@ type ExitId = (String, u32);
 fn exit_id(one: &Instance) -> ExitId {
     let attempt = one.observed.as_ref().map_or(0, |observed| observed.attempt);
     (one.id.clone(), attempt.saturating_sub(u32::from(!has_terminated(one))))
+}
+
+/// A stop has ended only when its containers have.
+fn has_ended(service: &Service) -> bool {
+    (has_exited(service) || !is_active(service))
+        && service.status.as_ref().is_none_or(|own| own.stopping == 0)
 }
 
 pub struct AttachedUp<'a> {
@@ -200,17 +206,21 @@ impl<'a> AttachedUp<'a> {
                 return self.abort(first).await;
             }
             let mut listed = services.iter().filter(|one| self.is_listed(name(one)));
-            let is_over = listed.all(|one| has_exited(one) || !is_active(one));
-            // Before the deployment has an outcome, a service may only look finished. It reports a failed dependency.
-            let has_own = exits.iter().any(|one| {
-                is_wanted(one)
-                    && has_terminated(one)
-                    && ps::exit_code(one).is_some()
-                    && self.is_listed(&one.service_name)
+            let is_over = listed.clone().all(has_ended);
+            // Replicas run again one at a time, so until the deployment has an outcome, only their exits count.
+            let is_evident = listed.all(|service| {
+                let is_own =
+                    |one: &&Instance| one.service_id == service.id && is_wanted(one) && has_terminated(one);
+                let own = exits.iter().filter(is_own).filter(|one| ps::exit_code(one).is_some());
+                let replicas = BTreeSet::from_iter(own.map(|one| &one.name)).len();
+                replicas > 0
+                    && service.status.as_ref().is_some_and(|own| u32::try_from(replicas) == Ok(own.desired))
             });
             match outcome {
-                Some(Err(failure)) if !(is_over && has_own) => return Err(failure),
-                _ if is_over && (has_own || outcome.is_some()) => return self.verdict(&services),
+                Some(Err(failure)) if !(is_over && is_evident) => return Err(failure),
+                _ if is_over && (is_evident || outcome.is_some()) => {
+                    return self.verdict(&self.services().await?);
+                }
                 _ => self.report(&exits),
             }
             tokio::select! {
@@ -241,7 +251,10 @@ impl<'a> AttachedUp<'a> {
         } else {
             let exits = self.exits(&self.services().await?).await?;
             let decisive = exits.iter().filter(|one| self.is_decisive(one));
-            decisive.max_by_key(|one| one.created_revision).and_then(ps::exit_code)
+            // Tests that a failure has interrupted may exit with 0, which scripts for `skein compose` never saw.
+            let hides_failure = ps::exit_code(first) != Some(0) && !self.app.conventions.has_docker_output;
+            let code = decisive.max_by_key(|one| one.created_revision).and_then(ps::exit_code);
+            code.filter(|code| *code != 0 || !hides_failure)
         };
         exec::exit_with(code.unwrap_or(EXIT_TERMINATED).try_into().unwrap_or(1))
     }

@@ -66,7 +66,6 @@ impl StopSignals {
             result = Box::pin(lifecycle::stop(app, project, keys, timeout)) => return result,
             () = second => {}
         }
-        app.handles_interrupt.set(false);
         Box::pin(lifecycle::stop(app, project, keys, StopTimeout::KILL)).await
     }
 }
