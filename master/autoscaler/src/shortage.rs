@@ -18,6 +18,8 @@ use super::{
 pub const SLOW: f64 = 1.0;
 /// Responses that take this many seconds are long polls or exports. Clients would not wait as long in a queue.
 const LONG: f64 = 20.0;
+/// Fewer responses do not show a capacity.
+pub const FEW_RESPONSES: f64 = 2.5;
 /// Rates that differ by a smaller factor count as equal.
 pub const MARGIN: f64 = 1.2;
 /// How long a backlog must grow if the demand has risen: two early reports.
@@ -26,6 +28,8 @@ const CONFIRM_RISE: Duration = Duration::from_millis(900);
 const CONFIRM_SILENCE: Duration = Duration::from_millis(2_900);
 /// How long any other shortage must last, because it may be a pause of the server or its database.
 const CONFIRM_OTHER: Duration = Duration::from_secs(5);
+/// The responses of this time show the current state of a queue.
+pub const LATEST: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shortage {
@@ -35,8 +39,16 @@ pub enum Shortage {
     Queue,
 }
 
+/// A constant number of open requests: each response is followed by a request, as from a full connection pool.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Plateau {
+    pub open: u64,
+    pub since: Timestamp,
+}
+
 #[derive(Debug, Default)]
 pub struct ShortageDetector {
+    plateau: Plateau,
     behind_since: Option<Timestamp>,
     last_behind: Option<Timestamp>,
     /// A whole window has passed without a backlog. A slow server always looks behind.
@@ -50,6 +62,9 @@ pub struct ShortageDetector {
 impl ShortageDetector {
     /// Call this in every pass. If the service is behind, returns the time from which its requests show a shortage.
     pub fn observe(&mut self, demand: &MeasuredDemand, ready: u32, now: Timestamp) -> Option<Timestamp> {
+        if demand.unanswered != self.plateau.open {
+            self.plateau = Plateau { open: demand.unanswered, since: now };
+        }
         let open = float(demand.unanswered).max(demand.awaited);
         let is_crowded = open > f64::from(ready) * MARGIN;
         if (is_crowded && open >= demand.throughput * SLOW) || demand.outcomes.shows_overload() {
@@ -76,6 +91,21 @@ impl ShortageDetector {
 
     pub fn has_just_fallen_behind(&self, now: Timestamp) -> bool {
         self.behind_since.is_some_and(|since| now.since(since) < WINDOW)
+    }
+
+    /// The current plateau and its latest requests, if those have waited in a queue after the demand has risen.
+    pub fn full_pool(
+        &self,
+        flow_since: &dyn Fn(Timestamp) -> RequestFlow,
+        now: Timestamp,
+    ) -> Option<(Plateau, RequestFlow)> {
+        let own_latency = self.own_latency.filter(|_| self.has_just_fallen_behind(now))?;
+        let flow = flow_since(self.plateau.since.max(now - LATEST));
+        (flow.length >= CONFIRM_RISE
+            && flow.count(flow.responses) > FEW_RESPONSES
+            && flow.responses > self.earlier.throughput * MARGIN
+            && flow.latency() >= (SLOW / 2.0).max(2.0 * own_latency))
+        .then_some((self.plateau, flow))
     }
 
     pub fn classify(&mut self, demand: &MeasuredDemand, flow: &RequestFlow, ready: u32) -> Option<Shortage> {

@@ -11,7 +11,7 @@ use skein_master_state::scaling::scaling_decision::ScalingObstacle;
 use super::{
     load_window::{MeasuredDemand, RequestFlow, SHORT, WINDOW},
     quantity::{ceil, float},
-    shortage::{MARGIN, SLOW, Shortage, ShortageDetector},
+    shortage::{FEW_RESPONSES, LATEST, MARGIN, SLOW, Shortage, ShortageDetector},
 };
 
 /// A step aims for this share of the instances' capacity. The rest clears the backlog.
@@ -19,8 +19,9 @@ const UTILIZATION: f64 = 0.8;
 /// The bounds of a step, as factors. The effect of a smaller one could not be told from noise.
 const LEAST_STEP: f64 = 1.5;
 const LARGEST_STEP: f64 = 10.0;
-/// Fewer responses do not show a capacity.
-const FEW_RESPONSES: f64 = 2.5;
+/// The wait, in seconds, that a step aims for if each client waits for its response. A full pool hides further requests,
+/// so this is well below [`SLOW`].
+const SHORT_WAIT: f64 = 0.625;
 /// How long added instances serve before the next step.
 const NEXT_STEP_AFTER: Duration = Duration::from_secs(3);
 /// Instances that are not ready after this long are reported.
@@ -93,7 +94,7 @@ impl UnservedDemand {
             self.joined_at = now;
         }
         let since = self.detector.observe(demand, ready, now);
-        let flow = since.map(|since| (seen.flow_since)(since.max(self.joined_at))).unwrap_or_default();
+        let mut flow = since.map(|since| (seen.flow_since)(since.max(self.joined_at))).unwrap_or_default();
         if self.trial.is_some_and(|trial| trial.is_blind() && demand.fast_latency > trial.flow.length) {
             // The added instances are as slow, so this is no queue.
             self.detector.own_latency.get_or_insert(demand.fast_latency.as_secs_f64());
@@ -105,9 +106,16 @@ impl UnservedDemand {
             && flow.length >= NEXT_STEP_AFTER
             && flow.latency() >= SLOW
             && flow.responses < flow.arrivals * MARGIN;
-        let shortage = if is_stuck { Some(Shortage::Backlog) } else { shortage };
+        let hidden = self.hidden_demand(seen);
+        flow.arrivals = hidden.unwrap_or(flow.arrivals);
+        let shortage = if is_stuck || hidden.is_some() { Some(Shortage::Backlog) } else { shortage };
         let shortage =
             shortage.filter(|kind| current > 0 && (seen.shortens_queues || *kind == Shortage::Backlog));
+        let latest = (seen.flow_since)(now - LATEST).latency();
+        if shortage == Some(Shortage::Queue) && latest > 0.0 {
+            // Earlier latencies would hide a step's effect: they are too low while a queue builds up, and too high after it.
+            flow.awaited = latest * flow.responses;
+        }
         match shortage {
             Some(shortage) => self.respond(seen, shortage, flow),
             None => self.recover(seen),
@@ -141,6 +149,20 @@ impl UnservedDemand {
     /// What did not help one version of the service may help the next.
     pub const fn forget_trial(&mut self) {
         self.trial = None;
+    }
+
+    /// The requests per second to assume if a pool has filled before a step could measure them. Its client keeps the
+    /// backlog to itself, so the balancers count only as many requests as responses.
+    fn hidden_demand(&self, seen: &ServiceTraffic<'_>) -> Option<f64> {
+        let (pool, flow) = self.detector.full_pool(seen.flow_since, seen.now)?;
+        let most = match self.trial {
+            None => f64::INFINITY,
+            // The step has seen only a part of the requests.
+            Some(trial) if pool.since <= trial.at => trial.flow.arrivals * LEAST_STEP,
+            Some(_) => return None,
+        };
+        let demand = (float(pool.open) / SHORT_WAIT).min(most);
+        (seen.shortens_queues && demand > flow.responses * MARGIN).then_some(demand)
     }
 
     fn respond(&mut self, seen: &ServiceTraffic<'_>, shortage: Shortage, flow: RequestFlow) {
@@ -189,7 +211,7 @@ impl UnservedDemand {
             (Shortage::Backlog, None) => float(seen.demand.unanswered).min(started + started.max(4.0)),
             // The server may simply be slow, so the first step is small.
             (Shortage::Queue, _) if self.trial.is_none() => 0.0,
-            (Shortage::Queue, _) => flow.awaited.min(started * flow.latency() / SLOW / UTILIZATION),
+            (Shortage::Queue, _) => flow.awaited.min(started * flow.latency() / SHORT_WAIT),
         };
         let (from, to) = (seen.current, bounded(needed, seen.started));
         GrowthTrial {

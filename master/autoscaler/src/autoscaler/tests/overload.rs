@@ -17,8 +17,10 @@ enum Clients {
     PerSecond(u32),
     /// Each waits for its response before it sends the next request.
     Looping(u32),
+    /// Requests per second through a pool of this many connections. The balancer does not see those that wait for one.
+    Pooled(u32, usize),
 }
-use Clients::{Looping, PerSecond};
+use Clients::{Looping, PerSecond, Pooled};
 
 /// A service whose requests take `work`, with as many at a time as `workers` returns for the ready instances.
 struct Servers {
@@ -27,6 +29,8 @@ struct Servers {
     workers: fn(usize) -> usize,
     /// The arrival of each open request, and the end of its work.
     open: Vec<(Timestamp, Option<Timestamp>)>,
+    /// The requests that wait in the client's pool.
+    hidden: usize,
     becomes_ready: bool,
     usage: fn(InstanceUsage) -> Option<InstanceUsage>,
     /// The CPU usage of the first replica, if that gets all the work.
@@ -43,6 +47,7 @@ impl Servers {
             work,
             workers,
             open: Vec::new(),
+            hidden: 0,
             becomes_ready: true,
             usage: Some,
             busy_cpu: None,
@@ -107,8 +112,14 @@ impl Servers {
             let late =
                 self.open.extract_if(.., |(arrival, end)| end.is_none() && now.since(*arrival) > TIMEOUT);
             counts.endings.late += late.count() as u64;
+            let due = |rate: u32| (rate * (step + 1) / 20 - rate * step / 20) as usize;
             let new = match clients {
-                PerSecond(rate) => (rate * (step + 1) / 20 - rate * step / 20) as usize,
+                PerSecond(rate) => due(rate),
+                Pooled(rate, size) => {
+                    let waiting = self.hidden + due(rate);
+                    self.hidden = waiting.saturating_sub(size - self.open.len());
+                    waiting - self.hidden
+                }
                 Looping(count) => (count as usize).saturating_sub(self.open.len()).min(1),
             };
             counts.tries += new as u64;
@@ -170,6 +181,39 @@ fn a_queue_that_exists_from_the_start_is_shortened() {
     assert_eq!(servers.run(Looping(8), 10), [1, 2]);
     let counts = servers.run(Looping(8), 700);
     assert!(matches!(counts[..], [1, 2, 5..=8]), "{counts:?}");
+}
+
+#[test]
+fn a_full_connection_pool_gets_enough_instances_for_the_requests_that_it_hides() {
+    // Five replicas serve these requests. The head start moves the time at which the pool fills between two reports.
+    for (size, head_start) in [12, 16, 20, 32].into_iter().flat_map(|size| (0..8).map(move |n| (size, n))) {
+        let mut servers = Servers::serial(defaults());
+        servers.run(Pooled(2, size), 60);
+        servers.hidden = head_start;
+        let case = format!("{size} connections, {head_start}");
+        assert!(servers.run(Pooled(22, size), 3).len() > 1, "{case}");
+        let counts = servers.run(Pooled(22, size), 400);
+        assert!(counts.iter().max() <= Some(&8) && counts.last() >= Some(&5), "{case}: {counts:?}");
+        assert_eq!(servers.hidden, 0, "{case}");
+        assert_eq!(servers.run(Pooled(2, size), 400).last(), Some(&1), "{case}");
+    }
+}
+
+#[test]
+fn a_pool_that_is_full_from_the_start_gets_its_second_step_once_the_first_has_helped() {
+    for (millis, rate, size) in [(200, 22, 16), (500, 10, 12)] {
+        let mut servers = Servers { hidden: size, ..Servers::new(defaults(), millis, |ready| ready) };
+        let counts = servers.run(Pooled(rate, size), 14);
+        assert!(matches!(counts[..], [1, 2, 5..=12]), "{size}: {counts:?}");
+    }
+}
+
+#[test]
+fn a_single_batch_of_requests_adds_nothing() {
+    let mut servers = Servers::serial(defaults());
+    servers.run(PerSecond(2), 60);
+    servers.hidden = 16;
+    assert_eq!(servers.run(Pooled(2, usize::MAX), 60), [1]);
 }
 
 #[test]
