@@ -100,12 +100,13 @@ impl UnservedDemand {
             self.detector.own_latency.get_or_insert(demand.fast_latency.as_secs_f64());
         }
         let shortage = self.detector.classify(demand, &flow, ready);
-        // After a step, instances that are short of CPU and only just keep up would never clear the backlog.
+        // After a step, instances that are short of CPU and only just keep up would never clear the backlog. The
+        // latency alone does not show that, because it rises while the earlier instances finish their oldest requests.
         let is_stuck = self.trial.is_some()
             && seen.cpu_pressure.is_some_and(|pressure| pressure > 1.0)
             && flow.length >= NEXT_STEP_AFTER
             && flow.latency() >= SLOW
-            && flow.responses < flow.arrivals * MARGIN;
+            && flow.responses <= flow.arrivals;
         let hidden = self.hidden_demand(seen);
         flow.arrivals = hidden.unwrap_or(flow.arrivals);
         let shortage = if is_stuck || hidden.is_some() { Some(Shortage::Backlog) } else { shortage };
@@ -211,7 +212,11 @@ impl UnservedDemand {
             (Shortage::Backlog, None) => float(seen.demand.unanswered).min(started + started.max(4.0)),
             // The server may simply be slow, so the first step is small.
             (Shortage::Queue, _) if self.trial.is_none() => 0.0,
-            (Shortage::Queue, _) => flow.awaited.min(started * flow.latency() / SHORT_WAIT),
+            (Shortage::Queue, _) => {
+                let is_left_over = self.trial.is_some_and(|last| last.shortage == Shortage::Backlog);
+                let wait = if is_left_over { SLOW * UTILIZATION } else { SHORT_WAIT };
+                flow.awaited.min(started * flow.latency() / wait)
+            }
         };
         let (from, to) = (seen.current, bounded(needed, seen.started));
         GrowthTrial {

@@ -184,6 +184,17 @@ fn a_queue_that_exists_from_the_start_is_shortened() {
 }
 
 #[test]
+fn instances_above_their_cpu_target_get_another_step_only_if_the_backlog_does_not_shrink() {
+    for (rate, steps) in [(26, 1), (32, 2)] {
+        let mut servers = Servers::new(defaults(), 200, |ready| ready.min(6));
+        servers.usage = |idle| Some(InstanceUsage { cpu_millis: 530, ..idle });
+        servers.run(PerSecond(2), 100);
+        let counts = servers.run(PerSecond(rate), 6);
+        assert_eq!(counts.len(), 1 + steps, "{rate}: {counts:?}");
+    }
+}
+
+#[test]
 fn a_full_connection_pool_gets_enough_instances_for_the_requests_that_it_hides() {
     // Five replicas serve these requests. The head start moves the time at which the pool fills between two reports.
     for (size, head_start) in [12, 16, 20, 32].into_iter().flat_map(|size| (0..8).map(move |n| (size, n))) {
