@@ -7,7 +7,8 @@ use std::{
     convert::Infallible,
     future::poll_fn,
     net::SocketAddr,
-    pin::pin,
+    ops::ControlFlow::{self, Break, Continue},
+    pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll},
     time::Duration,
@@ -136,7 +137,8 @@ enum Interruption {
 
 async fn serve_h1(mut stream: ClientStream, connection: &Rc<HttpClientConnection>) -> hyper::Result<()> {
     loop {
-        match serve_simple_requests(&mut stream, connection).await {
+        let Break(interruption) = serve_simple_requests(&mut stream, connection).await;
+        match interruption {
             Interruption::NotSimple => match Box::pin(serve_with_hyper(stream, connection)).await? {
                 Some(idle) => stream = idle,
                 None => return Ok(()),
@@ -161,34 +163,52 @@ async fn serve_h1(mut stream: ClientStream, connection: &Rc<HttpClientConnection
 async fn serve_simple_requests(
     stream: &mut ClientStream,
     connection: &Rc<HttpClientConnection>,
-) -> Interruption {
+) -> ControlFlow<Interruption, Infallible> {
     let (mut idleness, mut last_call) = (pin!(connection.until_idle()), pin!(connection.permit.last_call()));
-    loop {
-        let exchange = match stream.take_simple_request() {
-            // Boxed, so that an idle connection does not pay for the memory of a request.
-            Some(request) => {
-                Box::pin(respond_directly(stream, connection, request.map(ClientBody::Complete)))
-            }
-            None => return Interruption::NotSimple,
-        };
-        tokio::select! {
-            biased;
-            keeps_alive = exchange => if !keeps_alive {
-                return Interruption::Close;
-            },
-            _ = &mut idleness => return Interruption::Close,
+    // Boxed, so that a connection with occasional requests does not keep the memory of one.
+    Box::pin(serve_simple_request(stream, connection, idleness.as_mut())).await?;
+    until_next_request(stream, idleness.as_mut(), last_call.as_mut()).await?;
+    // A busy connection keeps it, because it is too large for the allocator's fast path.
+    Box::pin(async {
+        loop {
+            serve_simple_request(stream, connection, idleness.as_mut()).await?;
+            until_next_request(stream, idleness.as_mut(), last_call.as_mut()).await?;
         }
-        tokio::select! {
-            biased;
-            has_more = stream.has_more() => if !has_more {
-                return Interruption::Close;
-            },
-            idle = &mut idleness => return match idle {
-                IdleState::BetweenRequests => Interruption::Idle,
-                IdleState::TimedOut => Interruption::Close,
-            },
-            () = &mut last_call => return Interruption::Close,
+    })
+    .await
+}
+
+async fn serve_simple_request(
+    stream: &mut ClientStream,
+    connection: &Rc<HttpClientConnection>,
+    idleness: Pin<&mut impl Future<Output = IdleState>>,
+) -> ControlFlow<Interruption> {
+    let Some(mut request) = stream.take_simple_request().map(|request| request.map(ClientBody::Complete))
+    else {
+        return Break(Interruption::NotSimple);
+    };
+    tokio::select! {
+        biased;
+        keeps_alive = respond_directly(stream, connection, &mut request) => {
+            if keeps_alive { Continue(()) } else { Break(Interruption::Close) }
         }
+        _ = idleness => Break(Interruption::Close),
+    }
+}
+
+async fn until_next_request(
+    stream: &mut ClientStream,
+    idleness: Pin<&mut impl Future<Output = IdleState>>,
+    last_call: Pin<&mut impl Future<Output = ()>>,
+) -> ControlFlow<Interruption> {
+    tokio::select! {
+        biased;
+        has_more = stream.has_more() => if has_more { Continue(()) } else { Break(Interruption::Close) },
+        idle = idleness => Break(match idle {
+            IdleState::BetweenRequests => Interruption::Idle,
+            IdleState::TimedOut => Interruption::Close,
+        }),
+        () = last_call => Break(Interruption::Close),
     }
 }
 
@@ -196,12 +216,12 @@ async fn serve_simple_requests(
 async fn respond_directly(
     stream: &mut ClientStream,
     connection: &Rc<HttpClientConnection>,
-    mut request: Request<ClientBody>,
+    request: &mut Request<ClientBody>,
 ) -> bool {
     let _busy = connection.requests.begin();
     let (is_head, is_last) = (request.method() == Method::HEAD, asks_to_close(request.headers()));
     let response = {
-        let mut responding = pin!(respond(connection, &mut request));
+        let mut responding = pin!(respond(connection, request));
         while_connected(stream, |_, context| responding.as_mut().poll(context)).await
     };
     let Some(mut response) = response else { return false };
@@ -250,7 +270,7 @@ async fn serve_with_hyper(
             return Ok(None);
         },
         () = connection.permit.last_call() => {
-            std::pin::Pin::new(&mut serving).graceful_shutdown();
+            Pin::new(&mut serving).graceful_shutdown();
             return tokio::select! {
                 ended = serving => ended.map(|()| None),
                 _ = idleness => Ok(None),
