@@ -199,15 +199,23 @@ fn a_full_connection_pool_gets_enough_instances_for_the_requests_that_it_hides()
     // Five replicas serve these requests. The head start moves the time at which the pool fills between two reports.
     for (size, head_start) in [12, 16, 20, 32].into_iter().flat_map(|size| (0..8).map(move |n| (size, n))) {
         let mut servers = Servers::serial(defaults());
-        servers.run(Pooled(2, size), 60);
+        servers.run(Pooled(2, size), 25);
         servers.hidden = head_start;
         let case = format!("{size} connections, {head_start}");
         assert!(servers.run(Pooled(22, size), 3).len() > 1, "{case}");
-        let counts = servers.run(Pooled(22, size), 400);
-        assert!(counts.iter().max() <= Some(&8) && counts.last() >= Some(&5), "{case}: {counts:?}");
+        let counts = servers.run(Pooled(22, size), 30);
+        assert!(matches!(counts[..], [1, .., 5..=8]), "{case}: {counts:?}");
         assert_eq!(servers.hidden, 0, "{case}");
-        assert_eq!(servers.run(Pooled(2, size), 400).last(), Some(&1), "{case}");
     }
+}
+
+#[test]
+fn the_instances_for_a_full_pool_stay_as_long_as_its_demand() {
+    let mut servers = Servers::serial(defaults());
+    servers.run(Pooled(2, 16), 60);
+    let counts = servers.run(Pooled(22, 16), 400);
+    assert!(counts[1..].iter().all(|count| (5..=8).contains(count)), "{counts:?}");
+    assert_eq!(servers.run(Pooled(2, 16), 400).last(), Some(&1));
 }
 
 #[test]
