@@ -2,6 +2,10 @@
 //!
 //! Invariant: only the name that the program is called by selects them. No choice weakens a guard for data or ports.
 
+/// The release of Docker Compose whose interface both names follow. Installers compare it with their minimum, and many
+/// accept only the major version 2.
+pub const INTERFACE_VERSION: &str = "2.40.0";
+
 /// The default is `skein compose`.
 #[derive(Debug, Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent choices")]

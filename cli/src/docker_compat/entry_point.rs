@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
 
 use serde_json::{Value, json};
 
-use crate::command::stacks::compose::INTERFACE_VERSION;
+use crate::conventions::INTERFACE_VERSION;
 
 /// Docker's CLI sets it for its plugins.
 const PLUGIN_VARIABLE: &str = "DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND";

@@ -28,7 +28,6 @@ use std::slice;
 
 use clap::Args as _;
 
-pub use self::version::INTERFACE_VERSION;
 use self::{
     lifecycle::pause,
     up::{UpArgs, watch},

@@ -23,7 +23,9 @@ use super::{
     containers::TerminalArgs,
     deploy::{self, DeployArgs, find},
     lifecycle::pause,
-    orphans, outcome, pull,
+    orphans, outcome,
+    ps::SERVICE_LABEL,
+    pull,
 };
 use crate::{
     app::App,
@@ -39,7 +41,6 @@ use crate::{
     transfer,
 };
 
-pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// How often the deployment is tried while others change the project.
 const MAX_ATTEMPTS: u32 = 5;
 /// How long the container of a command without `--rm` stays. Without a limit, a cron job would fill the cluster's state.

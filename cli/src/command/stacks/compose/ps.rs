@@ -19,11 +19,13 @@ use skein_output::{
 };
 use skein_proto::v1::{Instance, Observed, Phase, RunState, Service};
 
-use super::{format, one_off::SERVICE_LABEL};
+use super::format;
 use crate::{
     app::App, docker_compat::entry_point::docker_setting, failure::Failure, images::spec_of, project::Project,
 };
 
+/// Only a run that is named as by Docker Compose has it in its spec.
+pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 const STATES: [&str; 8] =
     ["created", "running", "restarting", "exited", "unknown", "paused", "removing", "dead"];
 const COLUMNS: [&str; 7] = ["Name", "Image", "Service", "Node", "Status", "Ports", "Message"];

@@ -2,11 +2,7 @@
 
 use serde_json::json;
 
-use crate::{app::App, failure::Failure};
-
-/// The release of Docker Compose whose interface `skein compose` follows. Installers compare it with their minimum, and
-/// many accept only the major version 2.
-pub const INTERFACE_VERSION: &str = "2.40.0";
+use crate::{app::App, conventions::INTERFACE_VERSION, failure::Failure};
 
 /// Show the version of Docker Compose that this command is compatible with
 ///
