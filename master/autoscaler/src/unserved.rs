@@ -158,16 +158,16 @@ impl UnservedDemand {
         let (pool, flow) = self.detector.full_pool(seen.flow_since, seen.now)?;
         // Requests of the known latency must explain why the instances respond no faster. Otherwise the requests
         // themselves have become slower, as with long polls or a slow database.
-        let is_saturated =
-            flow.responses * self.detector.own_latency? * MARGIN * MARGIN >= f64::from(seen.ready);
+        let busy = flow.responses * self.detector.own_latency?;
+        if busy * MARGIN * MARGIN < f64::from(self.trial.map_or(seen.ready, |trial| trial.started)) {
+            return None;
+        }
         let most = match self.trial {
             // More instances than connections cannot help.
-            None if is_saturated => {
-                flow.responses * UTILIZATION * float(pool.open) / f64::from(seen.started.max(1))
-            }
+            None => flow.responses * UTILIZATION * float(pool.open) / f64::from(seen.started.max(1)),
             // The step has seen only a part of the requests.
             Some(trial) if pool.since <= trial.at => trial.flow.arrivals * LEAST_STEP,
-            None | Some(_) => return None,
+            Some(_) => return None,
         };
         let demand = (float(pool.open) / SHORT_WAIT).min(most);
         (seen.shortens_queues && demand > flow.responses * MARGIN).then_some(demand)

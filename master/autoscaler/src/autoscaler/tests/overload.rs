@@ -229,7 +229,7 @@ fn a_pool_that_is_full_from_the_start_gets_its_second_step_once_the_first_has_he
 
 #[test]
 fn clients_of_a_slower_endpoint_are_no_full_pool() {
-    for (clients, millis) in [(16, 1_600), (20, 2_000), (24, 2_400)] {
+    for (clients, millis) in [(8, 800), (8, 3_000), (12, 1_200)] {
         let mut servers = Servers::new(defaults(), 50, |_| usize::MAX);
         servers.run(PerSecond(2), 40);
         servers.work = Duration::from_millis(millis);
