@@ -192,6 +192,8 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
     let note = prepared.note.take();
     if app.conventions.keeps_runs {
         name_as_docker_compose(&mut prepared.spec, &args.words[0], &mut request.name);
+        // A detached shell would otherwise exit at the end of its input.
+        request.stdin = true;
     }
     let job = Box::pin(start(app, prepared, request)).await?;
     let result = if args.options.detach {
