@@ -37,7 +37,10 @@ fn flags(help: &str) -> BTreeSet<(&str, bool)> {
         .flat_map(|line| {
             let words = line.trim().split("  ").next().unwrap_or_default().split(' ');
             let (names, value): (Vec<_>, Vec<_>) = words.partition(|word| word.starts_with('-'));
-            names.into_iter().map(move |name| (name.trim_end_matches(','), !value.is_empty()))
+            // The value of `--flag[=VALUE]` is optional.
+            names
+                .into_iter()
+                .filter_map(move |name| Some((name.split([',', '[']).next()?, !value.is_empty())))
         })
         .collect()
 }
