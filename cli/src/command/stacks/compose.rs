@@ -245,12 +245,12 @@ async fn run_command(
     if app.conventions.has_docker_output && !matches!(command, ComposeCommand::Wait(_)) {
         app.report_to_stderr();
     }
-    let up = async |args: UpArgs| {
-        let project = project().await?;
-        Box::pin(up::run(app, &project, &args.with_variables(app, &project), dry_run)).await
-    };
+    let up = async |args| Box::pin(up::run(app, &project().await?, &args, dry_run)).await;
     match command {
-        ComposeCommand::Up(args) => up(args).await,
+        ComposeCommand::Up(args) => {
+            let project = project().await?;
+            Box::pin(up::run(app, &project, &args.with_variables(app, &project), dry_run)).await
+        }
         ComposeCommand::Create(args) => up(UpArgs::for_create(args)).await,
         ComposeCommand::Scale(args) => up(UpArgs::for_scale(args)).await,
         ComposeCommand::Rollback(args) => {

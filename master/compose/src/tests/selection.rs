@@ -17,8 +17,8 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 
 fn read(text: &str, options: &ProjectOptions) -> Result<Stack, String> {
     let files = &[ComposeSource { name: "compose.yaml".to_owned(), text: text.to_owned() }];
-    let (folder, environment) = (Path::new("/srv/shop"), &environment());
-    let input = ComposeInput { files, folder, stack: None, environment, read_file: &read_file };
+    let (directory, environment) = (Path::new("/srv/shop"), &environment());
+    let input = ComposeInput { files, folder: directory, stack: None, environment, read_file: &read_file };
     project::read(&input, options).map_err(|found| lines(&found))
 }
 

@@ -160,6 +160,13 @@ async fn a_run_is_a_container_that_stays_until_orphans_are_removed() -> Result<(
     assert_eq!(engine.containers().len(), 3);
     shop.docker("up -d").await?;
     assert_eq!(engine.containers().len(), 1);
+
+    // Docker Compose does not read that variable for these commands.
+    shop.write("other: { image: 'a:1' }")?;
+    for line in ["create", "scale other=1", "run -d other"] {
+        shop.docker(line).await?;
+        assert!(shop.docker("ps --services").await?.contains("web"), "{line}");
+    }
     shop.cluster.stop().await
 }
 

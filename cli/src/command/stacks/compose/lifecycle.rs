@@ -74,7 +74,7 @@ async fn stop_selected(
         legacy::lifecycle::warn_of_timeout(app, timeout);
         legacy::lifecycle::stop(app, &services).await?
     };
-    // A stop that is under way keeps its grace period.
+    // A stop that is in progress keeps its grace period.
     let is_stopping = |one: &&Service| one.stopped && one.status.as_ref().is_some_and(|own| own.stopping > 0);
     for service in services.iter().filter(|_| timeout.duration() == Some(Duration::ZERO)).filter(is_stopping)
     {

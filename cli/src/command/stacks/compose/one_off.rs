@@ -167,7 +167,6 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
     if !args.options.detach {
         args.terminal.connect(&mut args.options.process);
     }
-    args.remove_orphans |= orphans::are_removed_by_default(app, &project);
     let variables = project.variables();
     args.options.process.env.retain_mut(|text| {
         text.contains('=')

@@ -24,6 +24,7 @@ fn is_set(app: &App, project: &Project, variable: &str) -> bool {
     app.conventions.reads_docker_settings && project.variables().get(variable).is_some_and(is_true)
 }
 
+/// Only `up` and `down` may ask, because Docker Compose removes no orphan for this variable in `create`, `scale` or `run`.
 pub fn are_removed_by_default(app: &App, project: &Project) -> bool {
     is_set(app, project, "COMPOSE_REMOVE_ORPHANS")
 }
