@@ -18,7 +18,7 @@ pub struct ComposeConventions {
     pub waits_without_limit: bool,
     /// `create` also creates the containers, and with them the volumes.
     pub creates_containers: bool,
-    /// An image that was removed from the local Docker is built again, although the cluster has it.
+    /// On a master's machine, an image that its Docker lacks is built again, although the cluster has it.
     pub rebuilds_removed_images: bool,
     /// The container of `run` has a name, stays without `--rm`, and counts as a container of the project.
     pub keeps_runs: bool,

@@ -271,6 +271,8 @@ fn connect(
     let context = global.context.clone();
     let folder = env::current_dir().unwrap_or_default();
     let mut app = App::new(api, Rc::clone(terminal), global.output, environment, folder, context);
-    app.conventions = conventions;
+    // Another computer may never have had the image, and must not replace it with a build of its own checkout.
+    let rebuilds_removed_images = conventions.rebuilds_removed_images && is_local;
+    app.conventions = ComposeConventions { rebuilds_removed_images, ..conventions };
     Ok(app)
 }
