@@ -26,15 +26,9 @@ mod staging;
 mod survey;
 mod volumes;
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
-use parking_lot::Mutex;
 use skein_common::{NodeId, Timestamp, cluster::VolumeBackupConfig};
 use skein_proto::{
     convert::{duration_to_wire, timestamp_from_wire, timestamp_to_wire},
@@ -131,8 +125,7 @@ struct VolumeTaskContext {
     data_dir: Option<PathBuf>,
     queues: Arc<TaskQueues>,
     paused: Arc<PausedContainers>,
-    /// The volumes of each backup whose last pause has ended at its limit.
-    overruns: Arc<Mutex<BTreeSet<Vec<String>>>>,
+    overruns: Arc<staging::Overruns>,
     /// Set once the incomplete copies and restores of a previous agent run have been removed.
     has_recovered_copies: Arc<OnceCell<()>>,
     tracker: TaskTracker,

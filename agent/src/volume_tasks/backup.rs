@@ -61,7 +61,7 @@ pub(super) async fn back_up(
         options.pause_limit = Duration::from_secs(
             stage.max_pause_seconds.unwrap_or(VolumeBackupConfig::DEFAULT_PAUSE_SECONDS).into(),
         );
-        options.has_overrun = node.overruns.lock().contains(&saved);
+        options.has_overrun = node.overruns.is_recent(&saved);
     }
     let (limit, mut pause) = (options.pause_limit, None);
     if let Some((data_dir, location)) = node.data_dir.clone().zip(Some(repository.location.clone())) {
@@ -122,10 +122,10 @@ async fn while_staged(
     let writers = without_paused(node, writers(node, volumes).await?).await?;
     let files = (node.program.as_path(), node.data_dir.as_deref());
     let Some(paused) = staging::while_frozen(&*node.runtime, files, &writers, limit, refresh).await? else {
-        node.overruns.lock().insert(volumes.to_vec());
+        node.overruns.record(volumes);
         return Err(staging::too_long(limit));
     };
-    node.overruns.lock().remove(volumes);
+    node.overruns.forget(volumes);
     check_writers(node, volumes, &writers).await.map(|()| paused)
 }
 

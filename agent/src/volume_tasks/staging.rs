@@ -4,7 +4,7 @@
 //! dies, a second process thaws them. If systemd kills both, it runs [`thaw_abandoned`].
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     error::Error,
     fs,
     path::{Path, PathBuf},
@@ -12,6 +12,7 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use skein_os::durable_file;
 use skein_volumes_protocol::{RepositoryOperation, STAGING_REMEDY, VolumeDirectory, pause_remedy};
 use tokio::time::{Instant, timeout_at};
@@ -72,6 +73,28 @@ pub(super) async fn while_frozen(
     Ok(done.map(|()| began.elapsed()).filter(|pause| *pause < limit))
 }
 
+/// When the last pause of each backup has ended at its limit, by the backup's volumes.
+#[derive(Default)]
+pub(super) struct Overruns(Mutex<HashMap<Vec<String>, Instant>>);
+
+impl Overruns {
+    /// The stricter rehearsal after an overrun also rejects pauses that would just fit. Without this expiry, one slow
+    /// hour would end their backups.
+    const EXPIRY: Duration = Duration::from_hours(2);
+
+    pub(super) fn record(&self, volumes: &[String]) {
+        self.0.lock().insert(volumes.to_vec(), Instant::now());
+    }
+
+    pub(super) fn forget(&self, volumes: &[String]) {
+        self.0.lock().remove(volumes);
+    }
+
+    pub(super) fn is_recent(&self, volumes: &[String]) -> bool {
+        self.0.lock().get(volumes).is_some_and(|at| at.elapsed() < Self::EXPIRY)
+    }
+}
+
 pub(super) fn too_long(limit: Duration) -> String {
     format!("a consistent copy needs a pause of over {limit:?}, so none was made: {}", pause_remedy(limit))
 }
@@ -119,6 +142,16 @@ mod tests {
 
     use super::*;
     use crate::runtime::fake::FakeRuntime;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_is_tried_again_some_hours_after_an_overrun() {
+        let (overruns, volumes) = (Overruns::default(), ["db".to_owned()]);
+        overruns.record(&volumes);
+        for is_recent in [true, false] {
+            tokio::time::advance(Duration::from_hours(1)).await;
+            assert_eq!(overruns.is_recent(&volumes), is_recent);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn all_writers_are_thawed_after_success_the_limit_and_cancellation() {
