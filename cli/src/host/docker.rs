@@ -73,7 +73,7 @@ impl DockerEndpoint {
         let call = async {
             let request =
                 Request::builder().method(method).uri(path).header("host", "docker").body(String::new())?;
-            match self.0.strip_prefix("tcp://") {
+            match self.0.strip_prefix("tcp://").or_else(|| self.0.strip_prefix("http://")) {
                 Some(address) => exchange(TcpStream::connect(address).await?, request).await,
                 None => {
                     exchange(UnixStream::connect(self.0.trim_start_matches("unix://")).await?, request).await

@@ -71,9 +71,6 @@ pub struct UpArgs {
     /// Directory for data and logs [default: ~/.local/state/skein]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Set up this machine even if Docker is unavailable
-    #[arg(long)]
-    pub ignore_checks: bool,
 }
 
 /// Stop the processes started by skein up
@@ -229,7 +226,7 @@ fn role(joins: bool, folder: &Path) -> Result<MachineRole, Failure> {
     }
 }
 
-/// Prints this machine's problems. Only a new node stops without Docker, because after a reboot it may start later.
+/// Prints this machine's problems. None is fatal, because Docker may start later, as during a boot.
 async fn check_machine(
     terminal: &Terminal,
     environment: &BTreeMap<String, String>,
@@ -238,11 +235,7 @@ async fn check_machine(
 ) -> Result<(), Failure> {
     let mut host = Installation::unpackaged(environment)?;
     host.agent.settings.set("data-dir", folder.join("agent").display().to_string());
-    let results = match checks::unpackaged(&host).await {
-        Ok(results) => results,
-        Err(docker) if args.ignore_checks || host.has_node() => vec![docker],
-        Err(docker) => return Err(Failure::Failed(format!("{}\nnext: {}", docker.message, docker.remedy))),
-    };
+    let results = checks::unpackaged(&host).await.unwrap_or_else(|docker| vec![docker]);
     for result in results.into_iter().chain(checks::privileges()) {
         // A cluster that this command creates has no routed network.
         let applies = result.check != "network" || args.join.is_some();
@@ -256,7 +249,7 @@ async fn check_machine(
 /// Starts the cluster and waits until it can run services.
 ///
 /// # Errors
-/// When Docker is unavailable, the master or the agent fails to start, or the node is not ready in time.
+/// When the master or the agent fails to start, or the node is not ready in time.
 pub async fn up(
     terminal: &Terminal,
     environment: &BTreeMap<String, String>,
@@ -410,13 +403,7 @@ mod tests {
     use super::*;
 
     fn args(address: Option<&str>, port: Option<u16>) -> UpArgs {
-        UpArgs {
-            join: None,
-            address: address.map(|text| text.parse().unwrap()),
-            port,
-            data_dir: None,
-            ignore_checks: false,
-        }
+        UpArgs { join: None, address: address.map(|text| text.parse().unwrap()), port, data_dir: None }
     }
 
     #[test]

@@ -6,8 +6,9 @@ use skein_tests::machines::{MachineSet, manual::ManualPage};
 pub async fn up_starts_a_secured_cluster_and_down_stops_it() -> Result<()> {
     let machine = MachineSet::new()?.add("laptop", 1).await?;
     let skein = async |arguments: &str| machine.run(&format!("skein {arguments} 2>&1")).await;
-    let output = machine.run("! SKEIN_AGENT_DOCKER_HOST=unix:///tmp/missing skein up 2>&1").await?;
+    let output = machine.run("SKEIN_AGENT_DOCKER_HOST=unix:///tmp/missing skein up --port 7090 2>&1").await?;
     ensure!(output.contains("Docker at unix:///tmp/missing"), "{output}");
+    skein("down").await?;
     for _ in 0..2 {
         // The second time, everything is already running.
         let output = skein("up --port 7090").await?;
