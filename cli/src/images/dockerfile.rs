@@ -20,17 +20,22 @@ pub(super) fn needs_buildkit(build: &ImageBuild) -> bool {
     let dockerfile = read(build).unwrap_or_default();
     let lines = dockerfile.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     let joined = Vec::from_iter(lines).join("\n").replace("\\\n", " ");
+    // Only BuildKit sets this argument, unless the user does.
+    let lacks_platform = !joined.contains("BUILDPLATFORM=")
+        && !build.options.iter().any(|option| option.contains("BUILDPLATFORM="));
     !build.secrets.is_empty()
         || ["--ssh", "--build-context"].into_iter().any(has_option)
-        || joined.lines().any(is_extended)
+        || joined.lines().any(|line| is_extended(line, lacks_platform))
 }
 
-fn is_extended(instruction: &str) -> bool {
+fn is_extended(instruction: &str, lacks_platform: bool) -> bool {
     let mut words = instruction.split_whitespace();
     let classic_flags: &[&str] = match words.next().map(str::to_ascii_uppercase).as_deref() {
         Some("RUN") => &[],
         Some("COPY" | "ADD") => &["--chown", "--from"],
-        Some("FROM") => return instruction.replace("BUILDPLATFORM:-", "").contains("BUILDPLATFORM"),
+        Some("FROM") => {
+            return lacks_platform && instruction.replace("BUILDPLATFORM:-", "").contains("BUILDPLATFORM");
+        }
         _ => return false,
     };
     let mut flags =
@@ -55,6 +60,7 @@ mod tests {
             ("RUN cat <<-'EOF' >a\nb\nEOF", true),
             ("FROM --platform=$BUILDPLATFORM golang", true),
             ("FROM --platform=${BUILDPLATFORM:-linux/amd64} golang", false),
+            ("ARG BUILDPLATFORM=linux/amd64\nFROM --platform=$BUILDPLATFORM golang", false),
             ("COPY --from=a --chown=1 a b\nRUN make --jobs=2 && echo $((1 <<2))", false),
             ("# RUN --mount=type=cache\nHEALTHCHECK --interval=1s CMD true", false),
         ] {
