@@ -516,7 +516,11 @@ pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut Dia
             Some(Ignored(reason)) => report.warn(at, &path, reason),
             Some(Refused(reason)) => report.error(at, &path, reason),
             None if entry.key == "x-skein" => {
-                report.error(at, &path, "x-skein is not allowed here: move it into a service");
+                report.error(
+                    at,
+                    &path,
+                    "x-skein is allowed only in a service, in a volume and at the top level",
+                );
             }
             None if entry.key.starts_with("x-") => {
                 if support(keys, "x-skein").is_some() && closest_word(&entry.key, ["x-skein"]).is_some() {
