@@ -40,6 +40,10 @@ pub struct ClusterConfig {
     /// Whether specs keep their [`HostAccess`](crate::service::HostAccess).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_host_access: bool,
+    /// Whether `compose up` fails when a dependency is unhealthy. Only a new cluster starts with it, because a project
+    /// for 0.6 may rely on the wait for a database that starts slowly.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fail_on_unhealthy_dependency: Option<bool>,
     /// `HOST:PORT` of the masters' API for clients outside their network.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub public_addresses: Vec<String>,
@@ -230,6 +234,7 @@ impl ClusterConfig {
             sizing: self.sizing.effective(),
             logs: self.logs.effective(),
             allow_host_access: self.allow_host_access,
+            fail_on_unhealthy_dependency: Some(self.fail_on_unhealthy_dependency.unwrap_or(false)),
             public_addresses: self.public_addresses.clone(),
             scheduling: SchedulingConfig {
                 strategy: Some(scheduling.strategy()),
@@ -382,6 +387,7 @@ mod tests {
             entry_point: EntryPointConfig::default(),
             sizing: SizingConfig::default(),
             allow_host_access: false,
+            fail_on_unhealthy_dependency: None,
             public_addresses: Vec::new(),
             scheduling: SchedulingConfig {
                 preemption_gap: Some(101),

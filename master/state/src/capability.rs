@@ -203,6 +203,8 @@ capabilities! {
         BackupContents,
         /// A missing path is restored while its replicas run.
         MissingPathRestores,
+        /// A setting decides whether an unhealthy dependency fails `compose up`.
+        UnhealthyDependencies,
     }
 }
 

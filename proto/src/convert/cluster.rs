@@ -42,6 +42,7 @@ impl TryFrom<v1::ClusterConfig> for ClusterConfig {
             entry_point,
             scheduling,
             allow_host_access,
+            fail_on_unhealthy_dependency: wire.containers.and_then(|wire| wire.fail_on_unhealthy_dependency),
             public_addresses,
             networking,
             pools,
@@ -160,7 +161,11 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
         let backups = &config.volume_backups;
         let volume_backups =
             (*backups != VolumeBackupConfig::default()).then(|| v1::VolumeBackupConfig::from(backups));
-        let containers = config.allow_host_access.then_some(v1::ContainersConfig { host_access: Some(true) });
+        let containers = Some(v1::ContainersConfig {
+            host_access: config.allow_host_access.then_some(true),
+            fail_on_unhealthy_dependency: config.fail_on_unhealthy_dependency,
+        })
+        .filter(|wire| *wire != v1::ContainersConfig::default());
         let public_addresses = config.public_addresses.clone();
         let api = (!public_addresses.is_empty()).then_some(v1::ApiConfig { public_addresses });
         let acme = (!config.acme.is_unset()).then(|| (&config.acme).into());

@@ -40,6 +40,9 @@ pub(super) fn form(
         if level.supports(Capability::RouteKeysOnDisk) {
             config.networking.route_keys_on_disk.get_or_insert(true);
         }
+        if level.supports(Capability::UnhealthyDependencies) {
+            config.fail_on_unhealthy_dependency.get_or_insert(true);
+        }
         step.put_settings(settings);
     }
     if routed && level.supports(Capability::RoutedNetworks) {
@@ -119,6 +122,20 @@ fn readdress(step: &mut ApplyContext<'_>) {
     moved.into_iter().for_each(|service| step.put_service(service));
 }
 
+/// Fills in the settings that an older client omits, because it must not reset what it does not know.
+fn with_kept_settings(mut new: ClusterConfig, old: &ClusterConfig) -> ClusterConfig {
+    fn keep<T: Clone>(new: &mut Option<T>, old: Option<&T>) {
+        *new = new.take().or_else(|| old.cloned());
+    }
+    keep(&mut new.networking.mode, old.networking.mode.as_ref());
+    keep(&mut new.networking.route_keys_on_disk, old.networking.route_keys_on_disk.as_ref());
+    keep(&mut new.sizing.enabled, old.sizing.enabled.as_ref());
+    keep(&mut new.volume_backups.schedule, old.volume_backups.schedule.as_ref());
+    keep(&mut new.volume_backups.max_pause_seconds, old.volume_backups.max_pause_seconds.as_ref());
+    keep(&mut new.fail_on_unhealthy_dependency, old.fail_on_unhealthy_dependency.as_ref());
+    new
+}
+
 /// Equal settings change nothing.
 pub(super) fn configure(
     step: &mut ApplyContext<'_>,
@@ -127,25 +144,7 @@ pub(super) fn configure(
 ) -> ApplyCommandResult {
     let before = Arc::clone(&step.state.settings);
     check_etag(ObjectKind::Cluster, expected, before.modified_revision)?;
-    let mut config = config.clone();
-    if config.networking.mode.is_none() {
-        Arc::make_mut(&mut config).networking.mode = before.config.networking.mode;
-    }
-    // A client that does not know the setting must not turn it off.
-    if config.sizing.enabled.is_none() {
-        Arc::make_mut(&mut config).sizing.enabled = before.config.sizing.enabled;
-    }
-    if config.volume_backups.schedule.is_none() {
-        Arc::make_mut(&mut config).volume_backups.schedule.clone_from(&before.config.volume_backups.schedule);
-    }
-    if config.volume_backups.max_pause_seconds.is_none() {
-        Arc::make_mut(&mut config).volume_backups.max_pause_seconds =
-            before.config.volume_backups.max_pause_seconds;
-    }
-    if config.networking.route_keys_on_disk.is_none() {
-        Arc::make_mut(&mut config).networking.route_keys_on_disk =
-            before.config.networking.route_keys_on_disk;
-    }
+    let config = Arc::new(with_kept_settings(ClusterConfig::clone(config), &before.config));
     if before.config == config {
         return Ok(CommandOutcome::Done);
     }
@@ -203,5 +202,17 @@ mod tests {
         assert_eq!(events, ["UpgradeCompleted"]);
         let loaded = cluster.state.reloaded();
         assert_eq!(loaded.level(), FeatureLevel::SECOND);
+    }
+
+    #[test]
+    fn only_a_new_cluster_fails_on_unhealthy_dependencies() {
+        for (level, expected) in [(FeatureLevel::SIXTH, None), (FeatureLevel::SEVENTH, Some(true))] {
+            let (mut cluster, id) = (Cluster::new(0), ClusterId::from_random(1));
+            cluster.accept(CommandKind::FormCluster { id, level, routed: false });
+            cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::SEVENTH });
+            // As from a client that does not know the setting.
+            cluster.accept(CommandKind::ConfigureCluster { expected: None, config: Arc::default() });
+            assert_eq!(cluster.state.settings().config.fail_on_unhealthy_dependency, expected);
+        }
     }
 }

@@ -165,7 +165,10 @@ const fn second_if(is_new: bool) -> FeatureLevel {
 }
 
 fn level_of_config(config: &ClusterConfig) -> FeatureLevel {
-    if !config.entry_point.is_unset() || config.volume_backups.max_pause_seconds.is_some() {
+    if !config.entry_point.is_unset()
+        || config.volume_backups.max_pause_seconds.is_some()
+        || config.fail_on_unhealthy_dependency.is_some()
+    {
         FeatureLevel::SEVENTH
     } else if config.networking.route_keys_on_disk.is_some()
         || config.volume_backups.is_in_cluster()

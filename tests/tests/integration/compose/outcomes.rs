@@ -62,19 +62,23 @@ async fn the_exit_code_is_that_of_the_stopped_container() -> Result<()> {
     let output = shop.with_exit(shop.output("compose up -t 1 --exit-code-from tests"), "db", 0, 3).await?;
     assert_eq!(output.status.code(), Some(137), "{output:?}");
 
-    // Tests that end gracefully have not passed if the database has crashed.
+    // Tests that end gracefully have not passed if the database has exited.
     let engine = shop.cluster.engine("n1")?;
-    let crash = async {
-        let (tests, db) = (shop.running("tests").await?, shop.running("db").await?);
-        let stops = engine.calls().stop;
-        ensure!(engine.exit(db, 3));
-        wait::until("a stop", LIMIT, async || wait::expect(engine.calls().stop > stops, String::new)).await?;
-        ensure!(engine.exit(tests, 0));
-        engine.set_faults(|faults| faults.latency.stop = Duration::ZERO);
-        Ok(())
-    };
-    let (output, ()) = tokio::try_join!(shop.output("compose up -t 5 --exit-code-from tests"), crash)?;
-    assert_eq!(output.status.code(), Some(143), "{output:?}");
+    for code in [3, 0] {
+        engine.set_faults(|faults| faults.latency.stop = LIMIT);
+        let exit = async {
+            let (tests, db) = (shop.running("tests").await?, shop.running("db").await?);
+            let stops = engine.calls().stop;
+            ensure!(engine.exit(db, code));
+            wait::until("a stop", LIMIT, async || wait::expect(engine.calls().stop > stops, String::new))
+                .await?;
+            ensure!(engine.exit(tests, 0));
+            engine.set_faults(|faults| faults.latency.stop = Duration::ZERO);
+            Ok(())
+        };
+        let (output, ()) = tokio::try_join!(shop.output("compose up -t 5 --exit-code-from tests"), exit)?;
+        assert_eq!(output.status.code(), Some(143), "{output:?}");
+    }
     shop.cluster.stop().await
 }
 
@@ -127,6 +131,24 @@ async fn an_unhealthy_dependency_fails_up_until_it_is_replaced() -> Result<()> {
     engine.set_faults(|faults| {
         (faults.health, faults.latency.stop) = (Some(ContainerHealth::Healthy), Duration::from_secs(1));
     });
+    shop.succeeds("compose up -d").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn up_waits_for_a_slow_dependency_with_the_setting_of_an_upgraded_cluster() -> Result<()> {
+    let shop = Shop::up("cache: { image: 'a:1' }").await?;
+    let key = "containers.fail_on_unhealthy_dependency";
+    let unset = shop.output(&format!("cluster config --unset {key}")).await?;
+    ensure!(String::from_utf8_lossy(&unset.stderr).contains("stays true"), "{unset:?}");
+    shop.succeeds(&format!("cluster config --set {key}=false")).await?;
+    let web = "web: { image: 'a:1', depends_on: { db: { condition: service_healthy } } }";
+    shop.write(&format!("db: {{ image: 'a:1', healthcheck: {{ test: check }} }}, {web}"))?;
+    let engine = shop.cluster.engine("n1")?;
+    engine.set_faults(|faults| faults.health = Some(ContainerHealth::Unhealthy { output: "loading".into() }));
+    let output = shop.output("-o json compose up -d --wait-timeout 3").await?;
+    ensure!(String::from_utf8_lossy(&output.stdout).contains("timed-out"), "{output:?}");
+    engine.set_faults(|faults| faults.health = Some(ContainerHealth::Healthy));
     shop.succeeds("compose up -d").await?;
     shop.cluster.stop().await
 }

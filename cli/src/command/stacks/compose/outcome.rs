@@ -84,9 +84,12 @@ fn awaited(spec: &ServiceSpec, condition: DependencyCondition) -> impl Iterator<
 
 async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Result<Infallible, Failure> {
     let specs = || stack.services.iter().map(|one| &one.spec);
-    let needed: Vec<_> = specs().flat_map(|spec| awaited(spec, DependencyCondition::Healthy)).collect();
+    let mut needed: Vec<_> = specs().flat_map(|spec| awaited(spec, DependencyCondition::Healthy)).collect();
     // Otherwise the masters report exits and failed starts, as the failure of the deployment.
     let with_starts = app.conventions.succeeds_at_start;
+    if !with_starts && !needed.is_empty() && !fails_on_unhealthy_dependency(app).await? {
+        needed.clear();
+    }
     let watched: Vec<_> = specs().filter(|spec| with_starts || needed.contains(&&*spec.name)).collect();
     if watched.is_empty() {
         return std::future::pending().await;
@@ -121,6 +124,11 @@ async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Res
             ));
         }
     }
+}
+
+async fn fails_on_unhealthy_dependency(app: &App) -> Result<bool, Failure> {
+    let containers = app.api.cluster_config().await?.config.and_then(|config| config.containers);
+    Ok(containers.is_some_and(|containers| containers.fail_on_unhealthy_dependency()))
 }
 
 /// `is_needed` tells whether others wait for it to become healthy.

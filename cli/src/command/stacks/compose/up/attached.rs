@@ -251,10 +251,9 @@ impl<'a> AttachedUp<'a> {
         } else {
             let exits = self.exits(&self.services().await?).await?;
             let decisive = exits.iter().filter(|one| self.is_decisive(one));
-            // Tests that a failure has interrupted may exit with 0, which scripts for `skein compose` never saw.
-            let hides_failure = ps::exit_code(first) != Some(0) && !self.app.conventions.has_docker_output;
             let code = decisive.max_by_key(|one| one.created_revision).and_then(ps::exit_code);
-            code.filter(|code| *code != 0 || !hides_failure)
+            // Interrupted tests may exit with 0, which scripts for `skein compose` must not take for a pass.
+            code.filter(|code| *code != 0 || self.app.conventions.has_docker_output)
         };
         exec::exit_with(code.unwrap_or(EXIT_TERMINATED).try_into().unwrap_or(1))
     }
