@@ -15,12 +15,17 @@ use imbl::{OrdSet, ordset::DiffItem};
 use skein_common::{
     InstanceId, NodeId, Timestamp,
     instance::{DesiredState, Instance, InstancePhase},
+    node::Availability,
 };
 
-use crate::ClusterState;
+use crate::{ClusterState, storage::volume_backups::StopCause};
 
 /// How long to wait for a balancer that does not confirm the new endpoints.
 pub const SILENT_LIMIT: Duration = Duration::from_secs(5);
+
+/// The default drain timeout while data moves. All its users are down until the last one has stopped, so a blocking read
+/// from a queue would prolong their outage. Requests still have the stop's grace period.
+const MOVE_LIMIT: Duration = Duration::from_secs(1);
 
 /// Whether balancers may still send requests to an instance that should stop.
 #[must_use]
@@ -38,8 +43,15 @@ pub fn is_leaving(instance: &Instance) -> bool {
 #[must_use]
 pub fn limit(state: &ClusterState, instance: &Instance) -> Duration {
     // The current policy applies. Requests to a deleted service are not waited for.
-    let service = state.service(instance.service);
-    service.map_or(Duration::ZERO, |service| service.spec.balance.timeouts.drain)
+    let Some(service) = state.service(instance.service) else { return Duration::ZERO };
+    let (timeouts, volumes) = (&service.spec.balance.timeouts, state.volumes());
+    let is_drained = instance
+        .node
+        .and_then(|id| state.node(id))
+        .is_some_and(|node| node.availability == Availability::Drained);
+    let data_moves = matches!(volumes.stopped_for(service.id, instance.slot), Some(StopCause::Move { .. }))
+        || (is_drained && volumes.mirror_of(&service.spec).is_some());
+    if data_moves && timeouts.skips_idle_connections() { MOVE_LIMIT } else { timeouts.drain }
 }
 
 /// The nodes whose balancers must confirm that they no longer use an instance.
@@ -173,7 +185,11 @@ mod tests {
     use skein_common::service::PortPublishing;
 
     use super::*;
-    use crate::testing::{Cluster, publishing, replicated};
+    use crate::{
+        CommandKind,
+        storage::volume_backups::{VolumeChange, VolumeCommand},
+        testing::{Cluster, publishing, replicated},
+    };
 
     const LIMIT: Duration = Duration::from_secs(30);
 
@@ -241,6 +257,21 @@ mod tests {
             [instance.id],
             "without balancers at once"
         );
+    }
+
+    #[test]
+    fn a_move_waits_for_open_connections_only_if_the_service_sets_a_timeout() {
+        for (timeout, expected) in [(None, MOVE_LIMIT), (Some(LIMIT), LIMIT)] {
+            let (mut cluster, mut spec) = (Cluster::new(2), replicated("queue", 1));
+            timeout.into_iter().for_each(|timeout| spec.balance.timeouts.set_drain(timeout));
+            let service = cluster.create(spec);
+            cluster.settle();
+            let instance = cluster.live(service)[0].clone();
+            assert!(limit(&cluster.state, &instance) > MOVE_LIMIT);
+            let change = VolumeChange::Stop { cause: StopCause::Move { node: cluster.node("n2") } };
+            cluster.accept(CommandKind::Volumes(VolumeCommand { service, slot: instance.slot, change }));
+            assert_eq!(limit(&cluster.state, &instance), expected);
+        }
     }
 
     #[test]
