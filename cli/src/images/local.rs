@@ -198,6 +198,42 @@ pub async fn removed(app: &App, stack: &Stack) -> Vec<String> {
     keys
 }
 
+/// The keys of the services to build again, because a rollback has undone their latest build, and the files may have been
+/// corrected since. Without high availability, this only warns, because scripts may rely on getting that build.
+pub async fn rolled_back(app: &App, stack: &Stack, known: &[Service]) -> Vec<String> {
+    let built =
+        || stack.services.iter().filter(|one| one.build.is_some() && pinned_name(&one.spec).is_none());
+    if known.is_empty() || built().next().is_none() {
+        return Vec::new();
+    }
+    let history = app.api.deployments(&stack.name).await.unwrap_or_default().deployments;
+    let undone = history.iter().filter(|one| one.rolled_back_by > 0).flat_map(|one| &one.services);
+    let mut undone: BTreeSet<_> = undone.map(|one| one.image.as_str()).collect();
+    // A rollback of other settings has not rejected the image.
+    for spec in known.iter().filter(|one| !is_run(one)).filter_map(spec_of) {
+        undone.remove(spec.container.image.as_str());
+    }
+    let mut keys = Vec::new();
+    for service in built().filter(|_| !undone.is_empty()) {
+        let name = with_tag(&service.spec.container.image);
+        if push::current(app, &stack.name, &name)
+            .await
+            .is_some_and(|image| undone.contains(&*image.reference))
+        {
+            let fact = format!("the latest build of {} was rolled back", service.key);
+            if service.spec.is_highly_available() {
+                app.terminal.note(&format!("{fact}, so it is built from the current files"));
+                keys.push(service.key.clone());
+            } else {
+                app.terminal.print_stderr(&format!(
+                    "warning: {fact}, and is deployed again; to build the current files, add --build"
+                ));
+            }
+        }
+    }
+    keys
+}
+
 async fn follow_tag(app: &App, service: &ServiceSpec, dry_run: bool) -> Result<(), Failure> {
     let (stack, name) = (service.stack(), with_tag(&service.container.image));
     let Some(local) = docker::inspect(&name).await else { return Ok(()) };

@@ -38,10 +38,13 @@ pub async fn images(
     build: BuildWhen,
     resolve: ResolveWhen,
 ) -> Result<(), Failure> {
-    let removed =
+    let mut outdated =
         if app.conventions.rebuilds_removed_images { local::removed(app, stack).await } else { Vec::new() };
+    if build == BuildWhen::Missing {
+        outdated.extend(Box::pin(local::rolled_back(app, stack, known)).await);
+    }
     let is_forced = |service: &StackService| {
-        service.build.as_ref().is_some_and(|one| one.on_every_deployment) || removed.contains(&service.key)
+        service.build.as_ref().is_some_and(|one| one.on_every_deployment) || outdated.contains(&service.key)
     };
     images::build(
         app,

@@ -76,6 +76,31 @@ pub async fn a_pull_reaches_runs_first_and_services_with_the_next_up() -> Result
     cluster.finish(&[]).await
 }
 
+pub async fn a_build_that_was_rolled_back_does_not_return_unnoticed() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    let node = cluster.node("n1")?;
+    let up = async |version: &str, top: &str, flag: &str| {
+        node.write("Dockerfile", format!("FROM skein-sample:v1\nENV RELEASE={version}"))?;
+        node.write(
+            "compose.yaml",
+            format!("{top}\nservices: {{ web: {{ build: ., deploy: {{ {QUICK} }} }} }}"),
+        )?;
+        node.run(&format!("skein compose -p shop up --wait {flag} 2>&1; docker inspect shop-web-1")).await
+    };
+    up("good", "", "--build").await?;
+    up("bad", "", "--build").await?;
+    for (top, note, release) in [
+        ("", "was rolled back, and is deployed again", "RELEASE=bad"),
+        ("x-skein: { availability: high }", "built from the current files", "RELEASE=fixed"),
+    ] {
+        node.run("skein compose -p shop rollback --to 1").await?;
+        let output = up("fixed", top, "").await?;
+        ensure!(output.contains(note) && output.contains(release), "{output}");
+    }
+    node.run("skein compose -p shop down").await?;
+    cluster.finish(&[]).await
+}
+
 pub async fn a_moved_tag_changes_nothing_until_the_next_deployment() -> Result<()> {
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     start_registries(&cluster).await?;

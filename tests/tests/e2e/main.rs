@@ -92,6 +92,7 @@ fn regular_tests() -> Vec<MachineTest> {
         harness::machines_are_separate_and_can_be_unplugged_and_frozen,
         harness::a_failed_test_leaves_nothing_behind,
         network::https::one_line_and_one_command_give_a_site_https,
+        images::a_build_that_was_rolled_back_does_not_return_unnoticed,
         images::a_moved_tag_changes_nothing_until_the_next_deployment,
         images::a_push_resumes_and_survives_the_loss_of_a_holder,
         images::a_rebuild_sends_only_the_changed_layer,
