@@ -103,7 +103,7 @@ fn copies(volumes: &[&Volume], now: Timestamp) -> String {
 
 fn users(volume: &Volume) -> String {
     let users = match volume {
-        Volume { moved_aside: true, .. } => "replaced by a restore".to_owned(),
+        Volume { moved_aside: true, .. } => "replaced by a restore or move".to_owned(),
         Volume { left_behind: true, .. } => "left behind".to_owned(),
         Volume { unused: true, .. } => "unused".to_owned(),
         _ => volume.replicas.join(",") + if volume.split { " (split)" } else { "" },

@@ -89,9 +89,10 @@ pub fn unmet_goal(name: &str, reason: &str, message: &str, scope: HintScope<'_>)
         "AwaitingPromotion" => {
             (Unmet::AwaitingPromotion, format!("skein service promote {name}, or {rollback}"))
         }
-        "RolloutPaused" => {
-            (Unmet::RolloutPaused, format!("{ps}, then skein service resume {name} or {rollback}"))
-        }
+        "RolloutPaused" => (
+            Unmet::RolloutPaused,
+            format!("{rollback}; or find the cause with {ps}, then skein service resume {name}"),
+        ),
         "RolledBack" => (Unmet::RolledBack, format!("skein events --subject {name}")),
         "PreStartFailed" => {
             (Unmet::PreStartFailed, "fix the cause and deploy again, which retries the step".to_owned())
@@ -189,7 +190,7 @@ pub fn of_drained(name: &str, instances: &[&Instance], count: u32, volumes: &[Lo
             name: name.to_owned(),
             obstacle: UnmetGoalReason::VolumesOnNode,
             message: text.clone(),
-            next: format!("skein node activate {name}"),
+            next: format!("skein node activate {name}, or skein node drain {name} --move-data"),
         };
         return GoalStatus { stuck: Some(stuck), ..GoalStatus::new(text, false) };
     }

@@ -57,22 +57,25 @@ impl ServiceSpec {
     /// that its image declares.
     #[must_use]
     pub fn is_stateless(&self) -> bool {
-        let (container, options) = (&self.container, self.container.options());
+        let options = self.container.options();
         !self.mode.is_job()
             && !self.networking.uses_host()
             && !self.ports.iter().any(|port| matches!(port.publish, PortPublishing::Host { .. }))
             && options.network_of.is_empty()
             && options.processes_of.is_empty()
             && self.host_devices().next().is_none()
-            && !container.mounts.iter().any(|mount| self.keeps_writes_in(mount))
+            && self.kept_writes().next().is_none()
     }
 
-    /// Storage that every node reaches may still allow only one writer, so `data.shared` makes no difference.
-    fn keeps_writes_in(&self, mount: &Mount) -> bool {
-        !mount.read_only
-            && mount.storage().is_persistent()
-            && !mount.is_socket()
-            && !self.is_disposable(&mount.target)
+    /// The mounts in which two of its containers would compete for data. Storage that every node reaches may still allow
+    /// only one writer, so `data.shared` makes no difference.
+    pub fn kept_writes(&self) -> impl Iterator<Item = &Mount> {
+        self.container.mounts.iter().filter(|mount| {
+            !mount.read_only
+                && mount.storage().is_persistent()
+                && !mount.is_socket()
+                && !self.is_disposable(&mount.target)
+        })
     }
 
     /// Whether the user accepts the loss of the files at this path in the container.

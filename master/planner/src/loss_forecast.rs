@@ -69,6 +69,8 @@ pub enum WaitCause {
     GlobalService,
     /// Its data, or that of a service with which it must run, is on the node.
     Data,
+    /// Its only data is in an anonymous volume at this path, which no backup contains.
+    AnonymousVolume(String),
     /// The standby of its replicated volumes has this name, and is not in sync.
     SingleCopy(String),
     /// Its restore on node loss is refused for this reason.
@@ -317,8 +319,14 @@ fn wait_cause(run: &DryRun, before: &Instance) -> WaitCause {
     let replica = Replica { state, service, slot: before.slot };
     let pin = replica.pin(service.generation, &PlannedNodes::new(), run.now());
     if pin.and_then(|pin| state.node(pin.node)).is_some_and(|node| node.liveness == Liveness::Down) {
-        let tie = service.spec.home_tie().filter(|_| state.volumes().data_of(before).is_empty());
-        return tie.map_or(WaitCause::Data, |tie| WaitCause::Home(tie.to_string()));
+        let data = state.volumes().data_of(before);
+        return match (data.first(), service.spec.home_tie()) {
+            (None, Some(tie)) => WaitCause::Home(tie.to_string()),
+            (Some(first), _) if data.iter().all(|one| one.kind == DataKind::AnonymousVolume) => {
+                WaitCause::AnonymousVolume(first.target.clone())
+            }
+            _ => WaitCause::Data,
+        };
     }
     if state.instance(before.id).is_some_and(|lost| waiting_replacement(state, lost).is_some()) {
         return WaitCause::RunsOnce;

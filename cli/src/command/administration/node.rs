@@ -225,10 +225,20 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
         NodeCommand::Rm(args) => {
             each(app, &args.nodes.nodes, |node| async move {
                 // Read before the removal, because the record of the node lists its volumes.
-                let known = if args.force { app.api.node(&node).await.ok() } else { None };
+                let known = app.api.node(&node).await.unwrap_or_default();
                 remove(app, &node, args.force).await?;
-                let lost = report_loss(app, known.unwrap_or_default()).await;
-                app.report(&format!("{node} removed{lost}\n"))
+                let members = app.api.status().await.unwrap_or_default().members;
+                let master = retire::master_of(&known, &members);
+                let lost = if args.force { report_loss(app, known).await } else { String::new() };
+                app.report(&format!("{node} removed{lost}\n"))?;
+                if let Some(master) = master {
+                    app.terminal.note(&format!(
+                        "its master still counts toward the quorum; if the machine is gone, run skein cluster \
+                         remove-master {}, and add another",
+                        master.name
+                    ));
+                }
+                Ok(())
             })
             .await?;
             Ok(())
@@ -268,7 +278,10 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
             nodes.retain(|other| *other != node);
         } else {
             moves::follow(app, operation).await?;
-            app.terminal.note(&format!("the original volumes remain on {node}: see skein volume ls"));
+            app.terminal.note(&format!(
+                "the original volumes remain on {node}; to free their space, find them with skein volume ls --node {node}, \
+                 and delete them with skein volume rm"
+            ));
             warn_of_data_left_behind(app, &node).await;
         }
     }

@@ -191,7 +191,7 @@ async fn report_new_data(app: &App, stack: &Stack, known: &[Service]) {
     if is_enabled == Some(false) && !had_data && app.api.nodes().await.is_ok_and(|nodes| nodes.len() > 1) {
         let key = match new().any(ServiceSpec::is_highly_available) {
             true => "",
-            false => "; to keep it up through releases and drains, add x-skein: { availability: high }",
+            false => "; to let drains move it, add x-skein: { availability: high } at the top level",
         };
         let risk = match new().any(|spec| spec.replication_requests().any(|(_, one)| one.replicated)) {
             true => "has no backup, and replication also copies a deletion",

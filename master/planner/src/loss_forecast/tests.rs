@@ -2,6 +2,7 @@
 
 use skein_common::{
     cluster::ClusterConfig,
+    instance::ObservedVolume,
     service::{BackupPolicy, NodeLossRestore, RestartCondition, ServiceMode, ServiceSpec},
 };
 use skein_master_state::{
@@ -56,6 +57,18 @@ fn a_stateless_replica_restarts_and_a_database_waits() {
     let empty = cluster.state.nodes().find(|node| cluster.state.instances_on(node.id).next().is_none());
     let unaffected = forecast(&cluster, empty.unwrap().id);
     assert!(unaffected.data.is_empty() && unaffected.replicas.values().eq([&ReplicaFate::Stays; 2]));
+}
+
+#[test]
+fn a_cache_that_has_written_to_its_image_volume_is_told_apart_from_a_database() {
+    let (mut cluster, ids) = deployed([project("redis", &[])]);
+    let (name, target, origin) = ("redis.1.g1-0".to_owned(), "/data".to_owned(), String::new());
+    let volume = ObservedVolume { name, target, anonymous: true, origin, conflicts: Vec::new() };
+    cluster.report_change(cluster.live(ids[0])[0].id, |observed| observed.volumes = vec![volume]);
+    assert_eq!(
+        own_fate(&mut cluster, ids[0]),
+        ReplicaFate::Waits(WaitCause::AnonymousVolume("/data".to_owned()))
+    );
 }
 
 #[test]

@@ -240,6 +240,10 @@ fn plan_step(
         backups.iter().filter(|backup| backup.is_of_replica(state, replica.key())).cloned().collect();
     let (backup, message) = match selection.select(state, replica.name.clone(), &own, true) {
         Ok(backup) => (Some(backup.source()), String::new()),
+        Err(RestoreError::NoBackup { .. }) if replica.service.spec.data_mounts().next().is_none() => {
+            let why = "backups omit its anonymous volume; if that is only a cache, remove the node, and it starts empty";
+            (None, why.to_owned())
+        }
         Err(error) => (None, explain(error)),
     };
     OperationStep {

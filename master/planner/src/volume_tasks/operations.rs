@@ -137,7 +137,11 @@ impl Transition {
         for effect in &mut self.update.effects {
             let VolumeEffect::Operation(operation) = effect else { continue };
             for step in Arc::make_mut(operation).steps.iter_mut().filter(|step| step.task == Some(task)) {
-                let aside = moved_aside.iter().map(|name| format!("the replaced data is in {name}"));
+                let what = match step.work {
+                    StepWork::Move(_) => "the destination's outdated copy",
+                    _ => "the replaced data",
+                };
+                let aside = moved_aside.iter().map(|name| format!("{what} is in {name}"));
                 step.notes =
                     aside.chain(warnings.iter().map(|text| shortened(text))).take(MAX_NOTES).collect();
             }

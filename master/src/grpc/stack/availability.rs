@@ -224,9 +224,19 @@ fn describe_wait(state: &ClusterState, cause: &WaitCause, node: &str) -> (String
         WaitCause::GlobalService => {
             (format!("it belongs to {node}"), "let it run on a second node".to_owned())
         }
-        WaitCause::Data => {
-            (format!("the data is on {node}"), format!("{restore} (docs/recover/restore-volumes.md)"))
-        }
+        WaitCause::Data => (
+            format!("the data is on {node}"),
+            format!(
+                "keep it in replicated volumes (docs/deploy/replicated-volumes.md); otherwise, {restore}"
+            ),
+        ),
+        WaitCause::AnonymousVolume(path) => (
+            format!("it has written to an anonymous volume at {path}"),
+            format!(
+                "if that is a cache, give the service x-skein: {{ data: {{ disposable: [{path}] }} }}; otherwise, mount \
+                 a named volume there"
+            ),
+        ),
         WaitCause::SingleCopy(standby) => (
             format!("the copy on {standby} is not in sync"),
             "see the state of the replicated volumes in skein volume ls".to_owned(),

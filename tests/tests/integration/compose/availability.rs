@@ -1,10 +1,10 @@
 //! Tests of what `up` and `explain availability` say about the loss of a node.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use anyhow::Result;
 use serde_json::Value;
-use skein_tests::cluster::InProcessCluster;
+use skein_tests::{cluster::InProcessCluster, ports::ReservedPort};
 
 use super::Shop;
 
@@ -58,7 +58,35 @@ async fn a_highly_available_project_is_told_what_each_loss_would_do() -> Result<
 async fn only_the_first_up_of_another_project_mentions_the_key() -> Result<()> {
     let (shop, notes) = deploy("").await?;
     assert!(notes.contains("availability: high") && !notes.contains("is lost:"), "{notes}");
+    assert!(notes.contains("all 2 replicas of shop_web run on n2"), "{notes}");
     let again = String::from_utf8(shop.output("compose up -d").await?.stderr)?;
-    assert!(!again.contains("availability"), "{again}");
+    assert!(!again.contains("availability: high"), "{again}");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_a_release_interrupts_is_told_the_line_to_add() -> Result<()> {
+    let (shop, port) = (Shop::up("db: { image: 'a:1' }").await?, ReservedPort::reserve()?.keep());
+    let up = async |top: &str, web: &str| {
+        let web = format!("web: {{ ports: ['{port}:80'], {web} }}");
+        let file = format!("{top}\nvolumes: {{ uploads: {{}} }}\nservices: {{ {web} }}");
+        fs::write(shop.directory.path().join("compose.yaml"), file)?;
+        anyhow::Ok(String::from_utf8(shop.output("compose up -d").await?.stderr)?)
+    };
+    let (high, uploads) = ("x-skein: { availability: high }", "volumes: ['uploads:/uploads']");
+    assert!(!up("", "image: 'a:1'").await?.contains("a release stops"));
+    shop.cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(100), 3)));
+    let notes = up("", "image: 'a:2'").await?;
+    assert!(notes.contains("add x-skein: { availability: high } at the top level"), "{notes}");
+    assert!(notes.contains("next: skein compose -p shop rollback"), "{notes}");
+
+    shop.cluster.engine("n1")?.set_faults(|faults| faults.exit_after = None);
+    let notes = up(high, &format!("image: 'a:1', {uploads}")).await?;
+    assert!(
+        notes.contains("if /uploads holds no database") && notes.contains("order: start-first"),
+        "{notes}"
+    );
+    let chosen = format!("image: 'a:1', {uploads}, deploy: {{ update_config: {{ order: stop-first }} }}");
+    assert!(!up(high, &chosen).await?.contains("a release stops"));
     shop.cluster.stop().await
 }

@@ -118,7 +118,7 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
 }
 
 /// The master that has the node's name or address. A local trial has all of them on a loopback address.
-fn master_of<'a>(node: &Node, members: &'a [Member]) -> Option<&'a Member> {
+pub(super) fn master_of<'a>(node: &Node, members: &'a [Member]) -> Option<&'a Member> {
     let address = &node.description.as_ref()?.address;
     let is_loopback = address.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
     members.iter().filter(|_| !is_loopback).find(|member| {

@@ -3,13 +3,16 @@
 use std::{fmt::Write as _, time::Duration};
 
 use clap_complete::ArgValueCompleter;
+use skein_common::service::{ServiceSpec, UpdateOrder};
 use skein_compose::Stack;
 use skein_output::{
     OutputFormat, json, pretty,
     text::{self, printable},
     yaml,
 };
-use skein_proto::v1::{DataForecast, ExplainAvailabilityResponse, NodeLossForecast, ServiceOutcome};
+use skein_proto::v1::{
+    DataForecast, DeployedChange, Deployment, ExplainAvailabilityResponse, NodeLossForecast, ServiceOutcome,
+};
 
 use crate::{app::App, completion, failure::Failure};
 
@@ -86,27 +89,65 @@ fn report(explained: &ExplainAvailabilityResponse) -> String {
     sections.join("\n")
 }
 
-/// Prints one line for each node whose loss would interrupt a highly available stack. The deployment does not depend
-/// on this, so a failed call is ignored.
+/// Says how to keep a server up during its releases, if they stop it first although the user may not have chosen that.
+fn release_advice(spec: &ServiceSpec) -> Option<String> {
+    if !spec.is_load_balanced() || spec.mode.is_job() || spec.starts_first() || spec.replicas() > Some(1) {
+        return None;
+    }
+    let remedy = match (spec.update.order, spec.kept_writes().next()) {
+        (UpdateOrder::StopFirst, _) if spec.is_highly_available() => return None,
+        (_, Some(mount)) => format!(
+            "if {} holds no database, so that two versions can share it, give the service \
+             deploy: {{ update_config: {{ order: start-first }} }}",
+            mount.target
+        ),
+        _ if spec.is_stateless() => {
+            "to avoid that, add x-skein: { availability: high } at the top level".to_owned()
+        }
+        _ => return None,
+    };
+    Some(format!("a release stops {} before its successor starts; {remedy}", spec.name))
+}
+
+/// Follows a release that has failed, and has left servers without their previous version.
+pub fn explain_outage(app: &App, stack: &Stack, deployment: &Deployment, failure: &Failure) {
+    let is_updated = |name: &str| {
+        deployment.services.iter().any(|one| one.name == name && one.change() == DeployedChange::Updated)
+    };
+    let Failure::NotConverged(goals) = failure else { return };
+    let specs = stack.services.iter().map(|one| &one.spec);
+    let failed =
+        specs.filter(|spec| is_updated(&spec.name) && goals.iter().any(|goal| goal.name == spec.name));
+    failed.filter_map(release_advice).for_each(|line| app.terminal.note(&printable(&line)));
+}
+
+/// Prints what would interrupt a highly available stack: releases, and the loss of each node. Of other stacks, it reports
+/// only replicas that add no redundancy. The deployment does not depend on this, so a failed call is ignored.
 pub async fn summarize(app: &App, stack: &Stack) {
-    if !stack.services.iter().any(|one| one.spec.is_highly_available()) {
+    let specs = || stack.services.iter().map(|one| &one.spec);
+    let is_wanted = specs().any(ServiceSpec::is_highly_available);
+    if !is_wanted && !specs().any(|spec| spec.replicas() > Some(1) && spec.kept_writes().next().is_some()) {
         return;
     }
     let stack = &stack.name;
     let Ok(explained) = app.api.explain_availability(stack, None).await else { return };
-    let mut lines: Vec<_> = explained.nodes.iter().flat_map(summary).collect();
+    let losses = explained.nodes.iter().filter(|_| is_wanted).filter_map(loss);
+    let together =
+        explained.nodes.iter().filter(|_| is_wanted || explained.nodes.len() > 1).flat_map(together);
+    let mut lines: Vec<_> = losses.chain(together).collect();
     if !lines.is_empty() {
         lines.push(format!("for the causes and remedies, run skein explain availability {stack}"));
-    } else if explained.nodes.iter().any(|node| !node.services.is_empty()) {
+    } else if is_wanted && explained.nodes.iter().any(|node| !node.services.is_empty()) {
         lines.push(format!("{stack} keeps serving if any one node is lost"));
         lines.extend((!explained.has_entry_point).then(|| ENTRY_POINT.to_owned()));
     }
+    lines.extend(specs().filter(|_| is_wanted).filter_map(release_advice));
     for line in lines {
         app.terminal.note(&printable(&line));
     }
 }
 
-fn summary(node: &NodeLossForecast) -> Vec<String> {
+fn loss(node: &NodeLossForecast) -> Option<String> {
     let mut parts = Vec::from_iter(node.unreachable_hosts.iter().map(|host| format!("{host} {SINGLE_NODE}")));
     for (outcome, one, many) in [
         (ServiceOutcome::Waits, "waits for it", "wait for it"),
@@ -131,13 +172,15 @@ fn summary(node: &NodeLossForecast) -> Vec<String> {
             parts.extend(most.map(|most| format!("up to {most} of writes are lost")));
         }
     }
-    let loss = (!parts.is_empty()).then(|| format!("if {} is lost: {}", node.node, parts.join("; ")));
-    let together = node.services.iter().filter(|one| !one.shared_path.is_empty()).map(|one| {
+    (!parts.is_empty()).then(|| format!("if {} is lost: {}", node.node, parts.join("; ")))
+}
+
+fn together(node: &NodeLossForecast) -> impl Iterator<Item = String> {
+    node.services.iter().filter(|one| !one.shared_path.is_empty()).map(|one| {
         let replicas = one.restarting + one.waiting;
         format!(
             "all {replicas} replicas of {} run on {}, because they share {}",
             one.service, node.node, one.shared_path
         )
-    });
-    loss.into_iter().chain(together).collect()
+    })
 }

@@ -239,7 +239,8 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     let options = args.options(app);
     let ready = Box::pin(async {
         if let Some(started) = &started {
-            outcome::wait(app, &stack, started, &options).await?;
+            let result = outcome::wait(app, &stack, started, &options).await;
+            result.inspect_err(|failure| availability::explain_outage(app, &stack, started, failure))?;
             if args.detach || args.wait {
                 Box::pin(availability::summarize(app, &stack)).await;
             }
