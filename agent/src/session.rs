@@ -28,7 +28,7 @@ use std::{
 use futures_util::FutureExt as _;
 use rand::RngExt;
 use skein_agent_network::NetworkHandle;
-use skein_common::{ClusterId, NodeId, node::NodeDescription};
+use skein_common::{ClusterId, NodeId, endpoint::EndpointsUpdate, node::NodeDescription};
 use skein_os::systemd;
 use skein_proto::{ProtocolRange, convert::Hello};
 use skein_security::HandshakeFault;
@@ -136,6 +136,7 @@ impl Session {
             }
             if !matches!(&end, DisconnectReason::Redirected { leader, .. } if !leader.is_empty()) {
                 let state = if self.credentials.is_key_unknown() {
+                    self.parts.machine.iter().for_each(|machine| machine.note_rejection());
                     systemd::NOT_AUTHENTICATED
                 } else {
                     "not connected"
@@ -216,12 +217,37 @@ impl Session {
             () = self.credentials.renew_when_due(&master) => DisconnectReason::NewKey,
         };
         tracing::info!(leader = address, reason = %end, "the session ended");
+        // The session and the access check both end the stream of a removed node, and either may come first.
         if let (DisconnectReason::Broken(status), Some(machine)) = (&end, &self.parts.machine)
-            && status.get_details_error_info().is_some_and(|info| info.reason == "NODE_REMOVED")
+            && status
+                .get_details_error_info()
+                .is_some_and(|info| matches!(&*info.reason, "NODE_REMOVED" | "REVOKED"))
         {
             machine.note_removal();
+            // In a plaintext cluster, the node registers again by itself.
+            if self.credentials.is_secure() {
+                self.close_ports().await;
+            }
         }
         end
+    }
+
+    /// A removed node reaches no other node. Its clients try another address if they are refused, but not after an error.
+    async fn close_ports(&self) {
+        let Some(balancer) = &self.parts.balancer else { return };
+        // A later session must send all endpoints again.
+        self.parts.network.iter().for_each(|network| network.set_routing_digest(&[]));
+        balancer
+            .apply(EndpointsUpdate {
+                term: 0,
+                generation: u64::MAX,
+                from: None,
+                services: Vec::new(),
+                refused: Vec::new(),
+                removals: Vec::new(),
+                labels: None,
+            })
+            .await;
     }
 
     fn hello(&self) -> Hello {

@@ -174,7 +174,10 @@ pub async fn servers_are_drained_and_retired_without_losing_a_write() -> Result<
     ensure!(plan.contains("move the data of shop") && plan.contains("remove the master"), "{plan}");
     let members = other.machine.run("skein node ls -q; skein cluster status -o json").await?;
     ensure!(!members.contains(&first) && members.matches("clusterAddress").count() == 2, "{members}");
-    cluster.node(&first)?.power_off().await?;
+    let retired = cluster.node(&first)?;
+    let connect = format!("! timeout 2 bash -c 'exec 3<>/dev/tcp/{}/5432' 2>&1", retired.address());
+    shows(&other.machine, &connect, "Connection refused").await?;
+    retired.power_off().await?;
     shows(&other.machine, "skein service ps shop_db", "ready").await?;
     customer.check(&address_of(&cluster, other.name())?).await
 }
