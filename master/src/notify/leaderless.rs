@@ -55,9 +55,7 @@ async fn watch(store: Store, notifier: Notifier) {
         let has_leader = store.leadership().borrow().leader_id.is_some();
         let now = ClockReading { instant: Instant::now(), time: clock::now() };
         // The leader does not contact a master that was removed.
-        let status = store.status();
-        let is_member = status.members.iter().any(|member| member.id == status.id);
-        outage = Outage::after(outage, has_leader || !is_member, now);
+        outage = Outage::after(outage, has_leader || store.is_removed(), now);
         if let Some(outage) = &mut outage {
             notify(&store, &notifier, outage, now).await;
         }

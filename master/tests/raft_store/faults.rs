@@ -194,6 +194,9 @@ async fn member_removed_while_offline_does_not_disrupt_the_cluster() {
     }
     assert_eq!(cluster.store(leader).status().term, term);
     assert!(cluster.store(away).linearize().await.is_err());
+    retry_until_some("it learns of its removal", async || cluster.store(away).is_removed().then_some(()))
+        .await;
+    assert!(!cluster.store(other).is_removed());
     // The name is free again, for a member that starts without data.
     retry_until_some("both agree", async || (cluster.store(other).status().members.len() == 2).then_some(()))
         .await;

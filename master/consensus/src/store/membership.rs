@@ -77,6 +77,13 @@ impl Store {
         Ok(())
     }
 
+    /// Whether this master is not a member. Its own log may lack its removal, because the leader stops replicating to it.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        let status = self.status();
+        status.members.iter().all(|member| member.id != status.id) || self.0.peers.report_removal()
+    }
+
     /// Waits briefly until this master has received a change that the leader has made, because the caller usually reads
     /// the members here next.
     async fn wait_for_membership(&self, is_so: impl Fn(&StoredMembership) -> bool + Send) {

@@ -37,7 +37,9 @@ use crate::raft::{
     committed_conflict,
     fatal::REJOIN,
     identity::FormationId,
-    network::peers::{CLOCK_KEY, EMPTY_KEY, FORMATION_KEY, MAX_MESSAGE_BYTES, MEMBER_KEY, TARGET_KEY},
+    network::peers::{
+        CLOCK_KEY, EMPTY_KEY, FORMATION_KEY, MAX_MESSAGE_BYTES, MEMBER_KEY, REMOVED, TARGET_KEY,
+    },
 };
 use crate::store::{CommittedCommand, MembershipChange, MembershipError, ProposeAttempt, Store};
 
@@ -107,7 +109,7 @@ impl RaftServer {
         let metrics = metrics.borrow_watched();
         let leads = metrics.current_leader == Some(metrics.id);
         if leads && metrics.committed_membership_config.get_node(&candidate).is_none() {
-            return Err(Status::permission_denied("this master has been removed from the cluster"));
+            return Err(Status::permission_denied(REMOVED));
         }
         Ok(())
     }

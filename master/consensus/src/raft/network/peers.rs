@@ -46,6 +46,8 @@ pub const MEMBER_KEY: &str = "skein-member";
 pub const TARGET_KEY: &str = "skein-target";
 /// Marks a rejection: the member has no data and may not take part in consensus yet (`voting_without_data.rs`).
 pub const EMPTY_KEY: &str = "skein-empty";
+/// The message with which a leader rejects a former member. Released masters send this exact text.
+pub const REMOVED: &str = "this master has been removed from the cluster";
 /// The sender's clock, in milliseconds since the Unix epoch. Sent with a leader's heartbeats, and with responses to
 /// heartbeats and to candidates.
 pub const CLOCK_KEY: &str = "skein-clock";
@@ -138,6 +140,8 @@ pub struct Peer {
     reachable: Arc<AtomicBool>,
     /// The peer has reported that it lost its data.
     empty: Arc<AtomicBool>,
+    /// The peer has answered the last call with [`REMOVED`].
+    reports_removal: Arc<AtomicBool>,
     /// One past the last entry that the peer has acknowledged to this leader.
     acknowledged: Arc<AtomicU64>,
     pub round_trip: RoundTrip,
@@ -240,6 +244,12 @@ impl Peers {
         Ok(peer)
     }
 
+    /// Whether a leader says that this master is no longer a member.
+    #[must_use]
+    pub fn report_removal(&self) -> bool {
+        self.known.lock().values().any(|peer| peer.reports_removal.load(Ordering::Relaxed))
+    }
+
     /// The round-trip time of heartbeats to this member.
     #[must_use]
     pub fn round_trip(&self, id: u64) -> Option<Duration> {
@@ -335,6 +345,7 @@ impl Peers {
             route: Arc::default(),
             reachable: Arc::new(AtomicBool::new(true)),
             empty: Arc::default(),
+            reports_removal: Arc::default(),
             acknowledged: Arc::default(),
             round_trip: RoundTrip::default(),
         })
@@ -461,6 +472,8 @@ impl Peer {
 
     /// Records whether the last call reached the peer, and logs each change once.
     pub fn observe(&self, result: Result<(), &Status>) {
+        self.reports_removal
+            .store(result.is_err_and(|status| status.message() == REMOVED), Ordering::Relaxed);
         if result.is_err_and(|status| status.metadata().contains_key(EMPTY_KEY)) {
             self.acknowledged.store(0, Ordering::Relaxed);
             if !self.empty.swap(true, Ordering::Relaxed) {
