@@ -189,8 +189,8 @@ pub struct SimCluster {
     jobs: Option<JobLedger>,
     scaling: AutoscaleModel,
     unhealthy: BTreeSet<String>,
-    /// When each instance was first instructed to stop.
-    stop_wished: BTreeMap<InstanceId, u64>,
+    /// When each instance was first instructed to stop, and its drain timeout at that time.
+    stop_wished: BTreeMap<InstanceId, (u64, std::time::Duration)>,
     /// Containers that started after the death of the agent that had requested the start.
     late_starts: BTreeSet<String>,
     calm: bool,

@@ -10,6 +10,7 @@ use skein_common::{
 use skein_master_state::{
     Command, CommandKind, FeatureLevel,
     command::Actor,
+    drain,
     storage::{
         mirrors::{
             Mirror, MirrorCommand, MirrorDefinition, MirrorPhase,
@@ -24,7 +25,7 @@ use super::{command, nodes::needs_new_standby};
 use crate::{
     data_placement::tests::project,
     storage_admission::{StorageAdmission, StorageIntent},
-    testing::Cluster,
+    testing::{Cluster, Planning as _},
 };
 
 struct Site {
@@ -145,6 +146,19 @@ fn a_retired_copy_has_a_name_that_no_volume_can_have() {
     definition.volumes.get_mut("data").unwrap().phase = MirrorPhase::Retired;
     let (shown, volume) = definition.directories().next().unwrap();
     assert!(is_volume_name(volume) && !is_volume_name(&shown), "{shown}");
+}
+
+#[test]
+fn a_handover_hardly_waits_for_open_connections() {
+    let mut site = Site::new();
+    site.deploy(database(&["data"], 1_024)).unwrap();
+    let (primary, service) = (site.mirror().record.primary, site.cluster.state.services().next().unwrap().id);
+    site.cluster.settle();
+    let mut instance = Arc::unwrap_or_clone(site.cluster.live(service).remove(0));
+    instance.node = Some(primary);
+    let usual = drain::limit(&site.cluster.state, &instance);
+    site.cluster.set_availability(primary, Availability::Drained);
+    assert!(drain::limit(&site.cluster.state, &instance) < usual);
 }
 
 #[test]

@@ -63,6 +63,20 @@ fn a_replica_stops_only_for_the_last_pass_and_the_drain_follows() {
 }
 
 #[test]
+fn data_also_moves_from_a_node_that_was_drained_without_it() {
+    let (mut leader, db, from) = Leader::with_database();
+    leader.0.set_availability(from, Availability::Drained);
+    leader.settle();
+    assert_eq!(leader.runs_on(db), None);
+    assert_eq!(leader.drain_with_data(from), ["move copying"]);
+    let to = leader.destination();
+    leader.complete(TaskStep::Copying);
+    leader.complete(TaskStep::Writing);
+    assert_eq!(leader.runs_on(db), Some(to));
+    assert_eq!(leader.outcome(from), (OperationState::Succeeded, Availability::Drained));
+}
+
+#[test]
 fn a_replica_resumes_even_on_a_paused_source_if_the_destination_fails() {
     let (mut leader, db, from) = Leader::with_database();
     leader.0.set_availability(from, Availability::Paused);

@@ -12,7 +12,7 @@ use skein_common::{
 use skein_master_state::{
     AppliedCommand, Capability, ClusterState, Command, CommandKind,
     command::{LivenessChange, RecoveryCommand},
-    invariant,
+    drain, invariant,
     state::{Service, StateChange},
 };
 
@@ -46,7 +46,9 @@ impl SimCluster {
                 && (instance.desired > DesiredState::Run
                     || instance.observed.progress.phase == InstancePhase::Draining)
             {
-                self.stop_wished.entry(instance.id).or_insert(now);
+                self.stop_wished
+                    .entry(instance.id)
+                    .or_insert((now, drain::limit(&self.raft.state, instance)));
             }
         }
         let after = &self.raft.state;

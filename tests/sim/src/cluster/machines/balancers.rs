@@ -17,7 +17,7 @@ use skein_common::{
     routed::{MemberState, NetworkEntry, NetworkMember, NetworkUpdate, NetworkView, Shard, ShardSums},
 };
 use skein_master_leader::routing_log::RoutingPosition;
-use skein_master_state::{ClusterState, networks::NetworkBook};
+use skein_master_state::{ClusterState, drain, networks::NetworkBook};
 
 use crate::cluster::{
     SimCluster, SimEvent,
@@ -164,9 +164,11 @@ impl SimCluster {
     fn released_too_early(&self, master: usize, state: &ClusterState, instance: &Instance) -> Option<String> {
         let leader = self.masters[master].leads.as_deref()?;
         let id = instance.id;
-        let wished = self.stop_wished.get(&id).copied().unwrap_or_default().max(leader.since);
-        let waited = self.now - wished;
-        let limit = state.service(instance.service)?.spec.balance.timeouts.drain.as_millis();
+        let current = drain::limit(state, instance);
+        let (wished, earlier) = self.stop_wished.get(&id).copied().unwrap_or((0, current));
+        let waited = self.now - wished.max(leader.since);
+        // The leader reads the timeout once, and a move may have begun or ended since.
+        let limit = current.min(earlier).as_millis();
         for (index, node) in self.nodes.iter().enumerate() {
             let known = state.node(node.id).filter(|known| {
                 known.liveness != skein_common::node::Liveness::Down && known.description.balances
