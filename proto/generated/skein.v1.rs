@@ -2482,6 +2482,19 @@ pub struct ClusterConfig {
     /// How DNS records or a floating address follow the ready nodes. An update that omits this section keeps it.
     #[prost(message, optional, tag = "82")]
     pub entry_point: ::core::option::Option<EntryPointConfig>,
+    /// Defaults of `skein compose`.
+    #[prost(message, optional, tag = "83")]
+    pub compose: ::core::option::Option<ComposeConfig>,
+}
+/// Defaults of `skein compose` for all users of the cluster.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ComposeConfig {
+    /// Whether `skein compose up` fails as soon as a dependency is unhealthy, instead of waiting for it to recover. An
+    /// update that leaves it unset keeps the current value. Default: true in clusters created by 0.7 or later.
+    #[prost(bool, optional, tag = "1")]
+    pub fail_on_unhealthy_dependency: ::core::option::Option<bool>,
 }
 /// Where volume backups are stored. Backups use the restic format.
 #[derive(Debug)]
@@ -2575,7 +2588,7 @@ pub struct PoolsConfig {
     #[prost(string, tag = "1")]
     pub max_hourly_cost: ::prost::alloc::string::String,
 }
-/// What containers are allowed to do, and how long commands wait for them.
+/// What containers are allowed to do.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -2584,10 +2597,6 @@ pub struct ContainersConfig {
     /// created or updated. Only an admin can enable it. Default: false.
     #[prost(bool, optional, tag = "1")]
     pub host_access: ::core::option::Option<bool>,
-    /// Whether `skein compose up` fails as soon as a dependency is unhealthy, instead of waiting for it to recover. An
-    /// update that leaves it unset keeps the current value. Default: true in clusters created by 0.7 or later.
-    #[prost(bool, optional, tag = "2")]
-    pub fail_on_unhealthy_dependency: ::core::option::Option<bool>,
 }
 /// How often machines and containers are sampled.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

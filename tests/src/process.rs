@@ -176,7 +176,10 @@ impl TestProcess {
     }
 
     /// The child is not reaped before it is taken out of `self`, so the pid still belongs to it.
-    fn signal(&self, signal: &str) -> Result<()> {
+    ///
+    /// # Errors
+    /// When it is not running.
+    pub fn signal(&self, signal: &str) -> Result<()> {
         let Some(child) = &self.child else { bail!("{} does not run", self.name) };
         let status = Command::new("sh")
             .args(["-c", &format!("kill -{signal} {}", child.id())])

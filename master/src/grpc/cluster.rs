@@ -37,9 +37,8 @@ const STATUS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The settings with every default filled in.
 fn effective(config: &skein_common::cluster::ClusterConfig) -> v1::ClusterConfig {
-    let mut wire = v1::ClusterConfig::from(&config.effective());
-    wire.containers.get_or_insert_default().host_access = Some(config.allow_host_access);
-    wire
+    let containers = Some(v1::ContainersConfig { host_access: Some(config.allow_host_access) });
+    v1::ClusterConfig { containers, ..(&config.effective()).into() }
 }
 
 #[tonic::async_trait]

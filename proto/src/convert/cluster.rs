@@ -42,7 +42,7 @@ impl TryFrom<v1::ClusterConfig> for ClusterConfig {
             entry_point,
             scheduling,
             allow_host_access,
-            fail_on_unhealthy_dependency: wire.containers.and_then(|wire| wire.fail_on_unhealthy_dependency),
+            fail_on_unhealthy_dependency: wire.compose.and_then(|wire| wire.fail_on_unhealthy_dependency),
             public_addresses,
             networking,
             pools,
@@ -161,11 +161,7 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
         let backups = &config.volume_backups;
         let volume_backups =
             (*backups != VolumeBackupConfig::default()).then(|| v1::VolumeBackupConfig::from(backups));
-        let containers = Some(v1::ContainersConfig {
-            host_access: config.allow_host_access.then_some(true),
-            fail_on_unhealthy_dependency: config.fail_on_unhealthy_dependency,
-        })
-        .filter(|wire| *wire != v1::ContainersConfig::default());
+        let containers = config.allow_host_access.then_some(v1::ContainersConfig { host_access: Some(true) });
         let public_addresses = config.public_addresses.clone();
         let api = (!public_addresses.is_empty()).then_some(v1::ApiConfig { public_addresses });
         let acme = (!config.acme.is_unset()).then(|| (&config.acme).into());
@@ -176,6 +172,9 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
             logs: (!config.logs.is_unset()).then(|| config.logs.into()),
             sizing: (!config.sizing.is_unset()).then(|| (&config.sizing).into()),
             containers,
+            compose: config
+                .fail_on_unhealthy_dependency
+                .map(|fails| v1::ComposeConfig { fail_on_unhealthy_dependency: Some(fails) }),
             networking: Some(networking),
             pools: config
                 .pools

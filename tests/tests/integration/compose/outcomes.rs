@@ -23,6 +23,19 @@ impl Shop {
         .await
     }
 
+    /// Starts the command, and waits until a service is ready.
+    async fn attached(&self, command: &str) -> Result<TestProcess> {
+        let (master, directory) = (self.cluster.api_address(0), self.directory.path());
+        let line = format!("-m {master} compose --project-directory {} {command}", directory.display());
+        let mut up = TestProcess::new("up", "skein", line.split(' ').map(Into::into).collect(), directory)?;
+        up.start()?;
+        wait::until("up is attached", LIMIT, async || {
+            wait::expect(up.output().contains("1/1 ready"), || up.tail())
+        })
+        .await?;
+        Ok(up)
+    }
+
     /// Lets the service print these lines and exit while the command is running.
     pub(super) async fn with_exit(
         &self,
@@ -96,21 +109,34 @@ async fn a_repeated_up_ends_after_the_last_replica() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tests_that_end_their_server_and_then_exit_have_passed() -> Result<()> {
+    let shop =
+        Shop::up("app: { image: 'a:1', restart: 'no' }, tests: { image: 'a:1', restart: 'no' }").await?;
+    let mut up = shop.attached("up --exit-code-from tests").await?;
+    // Both exits fall between two of the command's looks at the cluster.
+    up.signal("STOP")?;
+    for key in ["app", "tests"] {
+        ensure!(shop.cluster.engine("n1")?.exit(shop.running(key).await?, 0));
+        wait::until("the masters know the exit", LIMIT, async || {
+            let exited = shop.succeeds("compose ps --services --status exited").await.unwrap_or_default();
+            wait::expect(exited.contains(key), || exited.clone())
+        })
+        .await?;
+    }
+    up.signal("CONT")?;
+    assert_eq!(up.ended().await?.code(), Some(0), "{}", up.tail());
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn up_outlasts_a_stop_from_elsewhere() -> Result<()> {
     let shop = Shop::up("db: { image: 'a:1' }").await?;
-    let (engine, directory) = (shop.cluster.engine("n1")?, shop.directory.path());
+    let engine = shop.cluster.engine("n1")?;
     engine.set_faults(|faults| faults.latency.stop = Duration::from_secs(3));
-    let line =
-        format!("-m {} compose --project-directory {} up", shop.cluster.api_address(0), directory.display());
-    let mut up = TestProcess::new("up", "skein", line.split(' ').map(Into::into).collect(), directory)?;
-    up.start()?;
-    wait::until("up is attached", LIMIT, async || {
-        wait::expect(up.output().contains("1/1 ready"), || up.tail())
-    })
-    .await?;
+    let mut up = shop.attached("up").await?;
     let ended = async { Ok((up.ended().await?, engine.running())) };
     let ((status, running), _) = tokio::try_join!(ended, shop.succeeds("compose stop"))?;
-    assert_eq!((status.code(), running), (Some(0), 0));
+    assert_eq!((status.code(), running), (Some(0), 0), "{}", up.output());
     shop.cluster.stop().await
 }
 
@@ -138,9 +164,10 @@ async fn an_unhealthy_dependency_fails_up_until_it_is_replaced() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn up_waits_for_a_slow_dependency_with_the_setting_of_an_upgraded_cluster() -> Result<()> {
     let shop = Shop::up("cache: { image: 'a:1' }").await?;
-    let key = "containers.fail_on_unhealthy_dependency";
-    let unset = shop.output(&format!("cluster config --unset {key}")).await?;
-    ensure!(String::from_utf8_lossy(&unset.stderr).contains("stays true"), "{unset:?}");
+    let key = "compose.fail_on_unhealthy_dependency";
+    let unset = shop.output(&format!("cluster config --unset {key} --unset volume_backups.schedule")).await?;
+    let warnings = String::from_utf8(unset.stderr)?;
+    ensure!(warnings.contains("stays true") && !warnings.contains("schedule"), "{warnings}");
     shop.succeeds(&format!("cluster config --set {key}=false")).await?;
     let web = "web: { image: 'a:1', depends_on: { db: { condition: service_healthy } } }";
     shop.write(&format!("db: {{ image: 'a:1', healthcheck: {{ test: check }} }}, {web}"))?;
@@ -148,7 +175,8 @@ async fn up_waits_for_a_slow_dependency_with_the_setting_of_an_upgraded_cluster(
     engine.set_faults(|faults| faults.health = Some(ContainerHealth::Unhealthy { output: "loading".into() }));
     let output = shop.output("-o json compose up -d --wait-timeout 3").await?;
     ensure!(String::from_utf8_lossy(&output.stdout).contains("timed-out"), "{output:?}");
-    engine.set_faults(|faults| faults.health = Some(ContainerHealth::Healthy));
+    engine.set_faults(|faults| faults.health = None);
+    ensure!(engine.set_health(shop.running("db").await?, ContainerHealth::Healthy));
     shop.succeeds("compose up -d").await?;
     shop.cluster.stop().await
 }

@@ -60,8 +60,7 @@ Keys (skein cluster config shows their current values):
   maintenance.allow_interruption         let scheduled reboots interrupt services and the quorum
   maintenance.settle_time                how long services must be healthy between two reboots
   containers.host_access                 allow privileged, devices, security_opt, pid and ipc
-  containers.fail_on_unhealthy_dependency
-                                         let compose up fail instead of waiting for a recovery
+  compose.fail_on_unhealthy_dependency   let compose up fail instead of waiting for a recovery
   monitoring.interval                    sampling interval, 1s to 30s
   monitoring.sampling                    periodic or random
   monitoring.keep                        how long masters store metrics; 0s stores none
@@ -226,11 +225,12 @@ pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<(), Failure> {
         return show(app, &known);
     }
     let config = changed(known.config.as_ref(), args)?;
+    let sent = reflect(Some(&config))?;
     let answer = app.api.set_cluster_config(config, &known.etag).await?;
     // The masters cannot tell this from a request of an older client that does not know the setting.
     let stored = reflect(answer.config.as_ref())?;
     for key in keys(&stored.descriptor(), &[]).iter().filter(|key| args.unset.contains(&key.name)) {
-        if let Some(value) = key.read(&stored) {
+        if let (None, Some(value)) = (key.read(&sent), key.read(&stored)) {
             let name = &key.name;
             app.terminal
                 .print_stderr(&format!("warning: {name} stays {value}: change it with --set {name}=VALUE"));

@@ -127,8 +127,8 @@ async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Res
 }
 
 async fn fails_on_unhealthy_dependency(app: &App) -> Result<bool, Failure> {
-    let containers = app.api.cluster_config().await?.config.and_then(|config| config.containers);
-    Ok(containers.is_some_and(|containers| containers.fail_on_unhealthy_dependency()))
+    let compose = app.api.cluster_config().await?.config.and_then(|config| config.compose);
+    Ok(compose.is_some_and(|compose| compose.fail_on_unhealthy_dependency()))
 }
 
 /// `is_needed` tells whether others wait for it to become healthy.
