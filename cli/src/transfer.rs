@@ -159,10 +159,11 @@ async fn settle_path(
                 None => (String::new(), Some("would be sent".to_owned())),
             }
         };
-        app.terminal.note(&printable(&format!(
-            "{content}; {}",
-            result.as_deref().unwrap_or("already in the cluster")
-        )));
+        // For a directory that only containers fill, the line would suggest that their files are gone.
+        if packed.files > 0 || !is_deployed {
+            let result = result.as_deref().unwrap_or("already in the cluster");
+            app.terminal.note(&printable(&format!("{content}; {result}")));
+        }
         return Ok(reference);
     }
 }

@@ -21,8 +21,9 @@ pub(super) fn needs_buildkit(build: &ImageBuild) -> bool {
     let lines = dockerfile.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     let joined = Vec::from_iter(lines).join("\n").replace("\\\n", " ");
     // Only BuildKit sets this argument, unless the user does.
-    let lacks_platform = !joined.contains("BUILDPLATFORM=")
-        && !build.options.iter().any(|option| option.contains("BUILDPLATFORM="));
+    let preamble = joined.lines().take_while(|line| !line.to_ascii_uppercase().starts_with("FROM"));
+    let mut arguments = preamble.chain(build.options.iter().map(String::as_str));
+    let lacks_platform = !arguments.any(|text| text.contains("BUILDPLATFORM="));
     !build.secrets.is_empty()
         || ["--ssh", "--build-context"].into_iter().any(has_option)
         || joined.lines().any(|line| is_extended(line, lacks_platform))
@@ -60,13 +61,27 @@ mod tests {
             ("RUN cat <<-'EOF' >a\nb\nEOF", true),
             ("FROM --platform=$BUILDPLATFORM golang", true),
             ("FROM --platform=${BUILDPLATFORM:-linux/amd64} golang", false),
-            ("ARG BUILDPLATFORM=linux/amd64\nFROM --platform=$BUILDPLATFORM golang", false),
             ("COPY --from=a --chown=1 a b\nRUN make --jobs=2 && echo $((1 <<2))", false),
             ("# RUN --mount=type=cache\nHEALTHCHECK --interval=1s CMD true", false),
         ] {
             let build =
                 ImageBuild { dockerfile_inline: Some(format!("FROM a\n{steps}")), ..ImageBuild::default() };
             assert_eq!(needs_buildkit(&build), expected, "{steps}");
+        }
+    }
+
+    #[test]
+    fn the_classic_builder_suffices_if_the_user_sets_the_platform() {
+        let stage = "FROM --platform=$BUILDPLATFORM golang\nENV BUILDPLATFORM=$BUILDPLATFORM";
+        for (preamble, option, expected) in [
+            ("", "--pull", true),
+            ("ARG BUILDPLATFORM=linux/amd64", "--pull", false),
+            ("ARG BUILDPLATFORM", "--build-arg=BUILDPLATFORM=linux/amd64", false),
+        ] {
+            let (dockerfile_inline, options) =
+                (Some(format!("{preamble}\n{stage}")), vec![option.to_owned()]);
+            let build = ImageBuild { dockerfile_inline, options, ..ImageBuild::default() };
+            assert_eq!(needs_buildkit(&build), expected, "{preamble} {option}");
         }
     }
 }

@@ -186,11 +186,15 @@ pub fn of_drained(name: &str, instances: &[&Instance], count: u32, volumes: &[Lo
             "{name} drained; these instances stay down until the node is reactivated: {}",
             waiting.join(", ")
         );
+        // A replicated volume waits for its standby, and cannot be moved.
+        let can_move = volumes.iter().any(|one| one.is_awaited && one.handover.is_empty());
+        let or_move =
+            if can_move { format!(", or skein node drain {name} --move-data") } else { String::new() };
         let stuck = UnmetGoal {
             name: name.to_owned(),
             obstacle: UnmetGoalReason::VolumesOnNode,
             message: text.clone(),
-            next: format!("skein node activate {name}, or skein node drain {name} --move-data"),
+            next: format!("skein node activate {name}{or_move}"),
         };
         return GoalStatus { stuck: Some(stuck), ..GoalStatus::new(text, false) };
     }
@@ -245,9 +249,9 @@ mod tests {
             next("JobFailed", project),
             "skein compose -p shop ps -a web, then skein compose -p shop logs web"
         );
-        assert!(next("RolloutPaused", project).ends_with("or skein compose -p shop rollback"));
+        assert!(next("RolloutPaused", project).starts_with("skein compose -p shop rollback; or"));
         let one_service = HintScope::ProjectService("shop");
-        assert!(next("RolloutPaused", one_service).ends_with("or skein service rollback shop_web"));
+        assert!(next("RolloutPaused", one_service).starts_with("skein service rollback shop_web; or"));
     }
 
     #[test]
@@ -263,11 +267,13 @@ mod tests {
         let mut volume = LocalVolume { name, instance_name, ..LocalVolume::default() };
         assert!(of_drained("n1", &[&stopped], 0, std::slice::from_ref(&volume)).reached);
         volume.is_awaited = true;
+        let replicated = LocalVolume { handover: "the standby is down".to_owned(), ..volume.clone() };
+        assert_eq!(of_drained("n1", &[], 0, &[replicated]).stuck.unwrap().next, "skein node activate n1");
         let status = of_drained("n1", &[&stopped], 0, &[volume]);
         assert_eq!(
             status.text,
             "n1 drained; these instances stay down until the node is reactivated: db.1 (volume pgdata)"
         );
-        assert!(!status.reached && status.stuck.is_some());
+        assert!(!status.reached && status.stuck.unwrap().next.ends_with("--move-data"));
     }
 }

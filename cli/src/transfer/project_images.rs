@@ -27,6 +27,8 @@ use crate::{
 pub enum BuildWhen {
     Always,
     Missing,
+    /// Also those whose latest build a rollback has undone.
+    MissingOrUndone,
     Never,
 }
 
@@ -38,13 +40,10 @@ pub async fn images(
     build: BuildWhen,
     resolve: ResolveWhen,
 ) -> Result<(), Failure> {
-    let mut outdated =
+    let removed =
         if app.conventions.rebuilds_removed_images { local::removed(app, stack).await } else { Vec::new() };
-    if build == BuildWhen::Missing {
-        outdated.extend(Box::pin(local::rolled_back(app, stack, known)).await);
-    }
     let is_forced = |service: &StackService| {
-        service.build.as_ref().is_some_and(|one| one.on_every_deployment) || outdated.contains(&service.key)
+        service.build.as_ref().is_some_and(|one| one.on_every_deployment) || removed.contains(&service.key)
     };
     images::build(
         app,
@@ -54,6 +53,10 @@ pub async fn images(
     )
     .await?;
     local::follow_tags(app, stack, false).await?;
+    if build == BuildWhen::MissingOrUndone {
+        let undone = Box::pin(local::rolled_back(app, stack, known)).await;
+        images::build(app, stack, |service| undone.contains(&service.key), false).await?;
+    }
     let (mut notices, results) = images::pin(app, stack, known, resolve).await?;
     let deployed = images::deployed_specs(known);
     let unresolved = |service: &StackService| find_unresolved(service, &results, &deployed);
@@ -68,7 +71,7 @@ pub async fn images(
     let cause = |service: &StackService| match build {
         _ if !is_missing(service) => None,
         BuildWhen::Never => unresolved(service).map(|(cause, _)| cause),
-        BuildWhen::Always | BuildWhen::Missing => Unresolved::before_build(&service.spec.container.image),
+        _ => Unresolved::before_build(&service.spec.container.image),
     };
     let existing = Box::pin(send_existing(app, stack, cause)).await?;
     stack.pin_built(&existing);

@@ -79,11 +79,12 @@ pub async fn a_pull_reaches_runs_first_and_services_with_the_next_up() -> Result
 pub async fn a_build_that_was_rolled_back_does_not_return_unnoticed() -> Result<()> {
     let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     let node = cluster.node("n1")?;
+    node.run("mkdir web").await?;
     let up = async |version: &str, top: &str, flag: &str| {
-        node.write("Dockerfile", format!("FROM skein-sample:v1\nENV RELEASE={version}"))?;
+        node.write("web/Dockerfile", format!("FROM skein-sample:v1\nENV RELEASE={version}"))?;
         node.write(
             "compose.yaml",
-            format!("{top}\nservices: {{ web: {{ build: ., deploy: {{ {QUICK} }} }} }}"),
+            format!("{top}\nservices: {{ web: {{ build: web, deploy: {{ {QUICK} }} }} }}"),
         )?;
         node.run(&format!("skein compose -p shop up --wait {flag} 2>&1; docker inspect shop-web-1")).await
     };
@@ -94,6 +95,8 @@ pub async fn a_build_that_was_rolled_back_does_not_return_unnoticed() -> Result<
         ("x-skein: { availability: high }", "built from the current files", "RELEASE=fixed"),
     ] {
         node.run("skein compose -p shop rollback --to 1").await?;
+        let preview = up("fixed", top, "--dry-run").await?;
+        ensure!(preview.contains(note) && preview.contains("RELEASE=good"), "{preview}");
         let output = up("fixed", top, "").await?;
         ensure!(output.contains(note) && output.contains(release), "{output}");
     }

@@ -78,6 +78,17 @@ async fn create_stops_only_services_whose_containers_change() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_scale_flag_overrides_the_count_of_a_removed_autoscaler() -> Result<()> {
+    let shop = Shop::up("web: { image: 'a:1', x-skein: { autoscale: { min: 2, max: 3 } } }").await?;
+    shop.write("web: { image: 'a:1' }")?;
+    for (line, replicas) in [("compose up -d", 2), ("compose up -d --scale web=1", 1)] {
+        shop.succeeds(line).await?;
+        assert_eq!(shop.succeeds("compose ps -q").await?.lines().count(), replicas, "{line}");
+    }
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_recreate_still_removes_orphans_and_waits() -> Result<()> {
     let shop = Shop::up("db: { image: 'a:1', scale: 2 }, old: { image: 'a:1' }").await?;
     shop.write("db: { image: 'a:2' }")?;

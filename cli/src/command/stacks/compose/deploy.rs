@@ -135,6 +135,18 @@ impl DeployArgs {
         Ok(stack)
     }
 
+    /// After a policy is removed, a deployment keeps the autoscaler's last count if the declared one has not changed.
+    pub async fn enforce_scale(&self, app: &App, stack: &Stack) -> Result<(), Failure> {
+        for own in stack.services.iter().filter(|one| self.scale.iter().any(|(key, _)| *key == one.key)) {
+            let Some(count) = own.spec.replicas().filter(|_| !own.spec.has_active_policy()) else { continue };
+            let service = app.api.service(&own.spec.name).await?;
+            if !service.stopped && spec_of(&service).is_some_and(|spec| spec.replicas() != Some(count)) {
+                app.api.scale(&own.spec.name, count).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// A deployment keeps the number of replicas that the autoscaler has chosen, so it would ignore `--scale`.
     /// As with Docker Compose, `container_name` keeps a second replica away from the data of the first.
     pub fn check_scale(&self, stack: &Stack, deployed: &[Service]) -> Result<(), Failure> {
@@ -194,7 +206,8 @@ pub async fn prepare(
         DeployArgs { no_build: true, .. } => BuildWhen::Never,
         // A restored state has the images and exits of its backup, not those of the running release.
         _ if is_recovery => BuildWhen::Always,
-        _ => BuildWhen::Missing,
+        DeployArgs { is_for_run: true, .. } => BuildWhen::Missing,
+        _ => BuildWhen::MissingOrUndone,
     };
     let resolve = match args.pull.as_deref() {
         Some("always") => ResolveWhen::Always,
@@ -238,13 +251,18 @@ async fn preview_images(
     if build != BuildWhen::Always {
         images::local::follow_tags(app, stack, true).await?;
     }
+    let undone = match build {
+        BuildWhen::MissingOrUndone => Box::pin(images::local::rolled_back(app, stack, known)).await,
+        _ => Vec::new(),
+    };
     images::report(app, images::pin(app, stack, known, resolve).await?.0);
     let deployed = images::deployed_specs(known);
     let always_pulled = Box::pin(images::local::always_pulled(app, stack, &deployed, resolve)).await?;
     let is_due = |one: &StackService| {
         let is_missing = pinned_name(&one.spec).is_none() && !always_pulled.contains(&one.spec.name);
         let is_forced = one.build.as_ref().is_some_and(|build| build.on_every_deployment);
-        build == BuildWhen::Always || (build == BuildWhen::Missing && (is_missing || is_forced))
+        build == BuildWhen::Always
+            || (build != BuildWhen::Never && (is_missing || is_forced || undone.contains(&one.key)))
     };
     images::build(app, stack, is_due, true).await
 }

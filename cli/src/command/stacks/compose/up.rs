@@ -236,6 +236,7 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     if dry_run {
         return Ok(());
     }
+    Box::pin(args.deploy.enforce_scale(app, &stack)).await?;
     let options = args.options(app);
     let ready = Box::pin(async {
         if let Some(started) = &started {

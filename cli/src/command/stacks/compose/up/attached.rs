@@ -198,11 +198,13 @@ impl<'a> AttachedUp<'a> {
 
     /// Returns when the containers of the listed services have exited, or one of them has stopped the others.
     pub async fn attend(&self, ready: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-        let (mut ready, mut outcome) = (Box::pin(ready), None);
+        let (mut ready, mut outcome, mut seen) = (Box::pin(ready), None, Vec::new());
         loop {
             let services = self.services().await?;
             let exits = self.exits(&services).await?;
-            if let Some(first) = exits.iter().find(|one| self.aborts_at(one, &services)) {
+            // A decisive container that has exited before the stop was not interrupted.
+            let aborting = exits.iter().filter(|one| self.aborts_at(one, &services));
+            if let Some(first) = aborting.min_by_key(|one| !self.is_decisive(one)) {
                 return self.abort(first).await;
             }
             let mut listed = services.iter().filter(|one| self.is_listed(name(one)));
@@ -221,7 +223,8 @@ impl<'a> AttachedUp<'a> {
                 _ if is_over && (is_evident || outcome.is_some()) => {
                     return self.verdict(&self.services().await?);
                 }
-                _ => self.report(&exits),
+                // One poll late, because the services may have been read before the last exit, whose log comes first.
+                _ => self.report(&std::mem::replace(&mut seen, exits)),
             }
             tokio::select! {
                 result = &mut ready, if outcome.is_none() => {
