@@ -61,14 +61,26 @@ fn left_volumes(data: &[(&str, &NodeData)]) -> Vec<CheckResult> {
         uses.all(|(_, one)| one.need() == DataNeed::LeftBehind)
     };
     let left = data.iter().filter(|(node, one)| one.kind() == DataKind::Volume && is_left(node, &one.source));
-    left.map(|(node, NodeData { source, owner, .. })| {
-        Warning.of(
-            "data",
-            format!("{owner} has left volume {source} behind on {node}, and uses other storage"),
-            format!("if the service needs that data, mount the volume again; otherwise run skein volume rm {source} --node {node}"),
-        )
-    })
-    .collect()
+    // Replicas that share a volume leave it together.
+    let owners = BTreeMap::from_iter(left.rev().map(|(node, one)| ((*node, &one.source), &one.owner)));
+    let describe = |((node, source), owner): ((&str, &String), &String)| {
+        let remove = format!("run skein volume rm {source} --node {node}");
+        let is_current = |one: &NodeData| {
+            one.source == *source && one.owner == *owner && one.need() != DataNeed::LeftBehind
+        };
+        let (detail, remedy) = match data.iter().find(|(_, one)| is_current(one)) {
+            Some((other, _)) => (
+                format!("{node} has an unused copy of volume {source}, which {owner} now uses on {other}"),
+                format!("once you no longer need that copy, {remove}"),
+            ),
+            None => (
+                format!("{owner} has left volume {source} behind on {node}, and uses other storage"),
+                format!("if the service needs that data, mount the volume again; otherwise {remove}"),
+            ),
+        };
+        Warning.of("data", detail, remedy)
+    };
+    owners.into_iter().map(describe).collect()
 }
 
 /// `projects` has the project of each service. Replicas of the same services may have a copy on each node.
@@ -124,6 +136,15 @@ mod tests {
         let messages: Vec<_> = found.iter().map(|one| one.message.as_str()).collect();
         assert_eq!(messages, ["db.1 has left volume pg behind on n1, and uses other storage"]);
         assert!(left_volumes(&[("n1", &left), ("n1", &used)]).is_empty());
+    }
+
+    #[test]
+    fn the_original_of_a_moved_volume_is_reported_once_as_a_copy() {
+        let [first, second] = ["web.1", "web.2"].map(|owner| data(Volume, "files", owner, LeftBehind));
+        let moved = data(Volume, "files", "web.1", InUse);
+        let found = left_volumes(&[("n1", &first), ("n1", &second), ("n2", &moved)]);
+        let messages: Vec<_> = found.iter().map(|one| one.message.as_str()).collect();
+        assert_eq!(messages, ["n1 has an unused copy of volume files, which web.1 now uses on n2"]);
     }
 
     #[test]

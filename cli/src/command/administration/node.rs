@@ -279,8 +279,8 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
         } else {
             moves::follow(app, operation).await?;
             app.terminal.note(&format!(
-                "the original volumes remain on {node}; to free their space, find them with skein volume ls --node {node}, \
-                 and delete them with skein volume rm"
+                "the original volumes remain on {node}; skein volume ls shows them as left behind, and \
+                 skein volume rm NAME --node {node} frees their space"
             ));
             warn_of_data_left_behind(app, &node).await;
         }

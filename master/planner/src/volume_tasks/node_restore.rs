@@ -241,8 +241,7 @@ fn plan_step(
     let (backup, message) = match selection.select(state, replica.name.clone(), &own, true) {
         Ok(backup) => (Some(backup.source()), String::new()),
         Err(RestoreError::NoBackup { .. }) if replica.service.spec.data_mounts().next().is_none() => {
-            let why = "backups omit its anonymous volume; if that is only a cache, remove the node, and it starts empty";
-            (None, why.to_owned())
+            (None, "its data is in an anonymous volume, which backups omit".to_owned())
         }
         Err(error) => (None, explain(error)),
     };

@@ -144,7 +144,8 @@ pub async fn a_dedicated_master_stays_one_and_a_reinstalled_machine_rejoins() ->
     laptop.run("rm .ssh/known_hosts").await?;
     let replace = "skein cluster create root@a root@b root@c --package /mnt/skein-*.tar.gz";
     fails(laptop, replace, "skein node rm a").await?;
-    laptop.run("skein node rm a --force").await?;
+    let removal = laptop.run("skein node rm a --force 2>&1").await?;
+    ensure!(removal.contains("skein cluster remove-master a"), "{removal}");
     succeeds(laptop, replace).await?;
     voters(a, 3).await?;
     let nodes = laptop.run("skein node ls -q | sort").await?;

@@ -69,11 +69,11 @@ async fn a_server_that_a_release_interrupts_is_told_the_line_to_add() -> Result<
     let (shop, port) = (Shop::up("db: { image: 'a:1' }").await?, ReservedPort::reserve()?.keep());
     let up = async |top: &str, web: &str| {
         let web = format!("web: {{ ports: ['{port}:80'], {web} }}");
-        let file = format!("{top}\nvolumes: {{ uploads: {{}} }}\nservices: {{ {web} }}");
+        let file = format!("{top}\nvolumes: {{ uploads: {{}}, db: {{}} }}\nservices: {{ {web} }}");
         fs::write(shop.directory.path().join("compose.yaml"), file)?;
         anyhow::Ok(String::from_utf8(shop.output("compose up -d").await?.stderr)?)
     };
-    let (high, uploads) = ("x-skein: { availability: high }", "volumes: ['uploads:/uploads']");
+    let (high, uploads) = ("x-skein: { availability: high }", "volumes: ['db:/db', 'uploads:/uploads']");
     assert!(!up("", "image: 'a:1'").await?.contains("a release stops"));
     shop.cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(100), 3)));
     let notes = up("", "image: 'a:2'").await?;
@@ -83,7 +83,7 @@ async fn a_server_that_a_release_interrupts_is_told_the_line_to_add() -> Result<
     shop.cluster.engine("n1")?.set_faults(|faults| faults.exit_after = None);
     let notes = up(high, &format!("image: 'a:1', {uploads}")).await?;
     assert!(
-        notes.contains("if /uploads holds no database") && notes.contains("order: start-first"),
+        notes.contains("no database in /db or /uploads") && notes.contains("order: start-first"),
         "{notes}"
     );
     let chosen = format!("image: 'a:1', {uploads}, deploy: {{ update_config: {{ order: stop-first }} }}");

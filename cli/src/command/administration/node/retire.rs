@@ -65,7 +65,8 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
         ..Default::default()
     };
     let preview = app.api.drain_node(DrainNodeRequest { validate_only: true, ..request.clone() }).await?;
-    let mut plan = vec![format!("take {own} out of load balancers")];
+    let mut plan =
+        vec![format!("take {own} out of load balancers; if you maintain DNS records, remove it there first")];
     plan.extend(
         moves::moves(&preview)
             .map(|step| format!("move the data of {} to {}, with a short stop", step.target, step.node)),

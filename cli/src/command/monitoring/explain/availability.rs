@@ -94,15 +94,16 @@ fn release_advice(spec: &ServiceSpec) -> Option<String> {
     if !spec.is_load_balanced() || spec.mode.is_job() || spec.starts_first() || spec.replicas() > Some(1) {
         return None;
     }
-    let remedy = match (spec.update.order, spec.kept_writes().next()) {
-        (UpdateOrder::StopFirst, _) if spec.is_highly_available() => return None,
-        (_, Some(mount)) => format!(
-            "if {} holds no database, so that two versions can share it, give the service \
+    let paths = Vec::from_iter(spec.kept_writes().map(|mount| mount.target.as_str()));
+    let remedy = match spec.update.order {
+        UpdateOrder::StopFirst if spec.is_highly_available() => return None,
+        _ if !paths.is_empty() => format!(
+            "if there is no database in {}, two versions can share the data: give the service \
              deploy: {{ update_config: {{ order: start-first }} }}",
-            mount.target
+            paths.join(" or ")
         ),
         _ if spec.is_stateless() => {
-            "to avoid that, add x-skein: { availability: high } at the top level".to_owned()
+            "to avoid that, add x-skein: { availability: high } at the top level, and set no order".to_owned()
         }
         _ => return None,
     };

@@ -87,7 +87,7 @@ impl VolumePlanner {
                 "it has stopped waiting for the node, but lacks its data: run skein volume restore {} --backup {:.8}",
                 replica.name, backup.id
             )),
-            (_, Some(node)) => Ok(format!("it has already resumed on {}", state.node_name(node))),
+            (_, Some(node)) => Ok(format!("its data is already on {}", state.node_name(node))),
             (_, None) => Ok("it no longer waits for the node".to_owned()),
         }
     }
