@@ -94,10 +94,11 @@ test-system: setup build ## Install Docker and other tools, and run the tests th
 # The stages measure time and share the machine, so they must not overlap.
 .NOTPARALLEL:
 RELEASE_STAGES := $(addprefix test-all-,workflows schema repeat simulator slow packages demo)
-OTHER_STAGES := $(addprefix test-all-,macos unit system docker upgrade source)
+OTHER_STAGES := $(addprefix test-all-,macos unit system docker drbd upgrade source)
 SLOW_TESTS := SKEIN_TEST_ALL=1 SKEIN_TEST_BINARIES=$(TARGET)/checked tests/run.sh --system
 PACKAGE_TESTS := test(/^install::release::|debian_13/)
 SOURCE_TESTS := test(/^install::source::/)
+DRBD_TESTS := test(/^replicated::guests::/)
 .PHONY: release-check test-all $(RELEASE_STAGES) $(OTHER_STAGES)
 release-check: $(RELEASE_STAGES) upgrade-test ## Run what a release needs in addition to CI; needs root
 
@@ -132,11 +133,15 @@ test-all-system: setup build-checked ## Run `make test-system` with its slow rep
 
 test-all-slow: setup build-checked ## Run the slow system tests (ARGS='--partition hash:1/4' for a part)
 	@for step in current-docker servers databases wordpress django gitea failover firewalls compose traefik clients clouds bind docker-package; do tests/setup.sh $$step; done
-	$(SLOW_TESTS) -E 'test(::slow) - $(PACKAGE_TESTS) - $(SOURCE_TESTS)' $(ARGS)
+	$(SLOW_TESTS) -E 'test(::slow) - $(PACKAGE_TESTS) - $(SOURCE_TESTS) - $(DRBD_TESTS)' $(ARGS)
 
 test-all-docker: setup build ## Run the end-to-end tests on the current Docker
 	@tests/setup.sh current-docker
 	SKEIN_TEST_DOCKER=current tests/run.sh --e2e $(ARGS)
+
+test-all-drbd: setup build-checked ## Run three databases on a replicated volume in two virtual machines
+	@for step in databases packaging guest; do tests/setup.sh $$step; done
+	$(SLOW_TESTS) -E '$(DRBD_TESTS)' $(ARGS)
 
 test-all-upgrade: setup build ## Upgrade a cluster from every release
 	tests/upgrade.sh 0.6 0.5 0.4 0.3 0.2 0.1
