@@ -73,9 +73,6 @@ pub(crate) struct Machine {
     permit: Option<RebootPermit>,
     state: watch::Sender<MachineState>,
     is_warm: AtomicBool,
-    has_booted: bool,
-    /// See [`Self::note_rejection`].
-    is_rejected: AtomicBool,
     /// The number of heartbeat responses so far.
     responses: AtomicUsize,
 }
@@ -94,11 +91,9 @@ impl Machine {
             permit: permit.ok(),
             state,
             is_warm,
-            has_booted: saved.start == StartKind::Boot,
-            is_rejected: AtomicBool::new(false),
             responses: AtomicUsize::new(0),
         };
-        if machine.has_booted {
+        if saved.start == StartKind::Boot {
             // Requests would fail until the tunnel is up, and the saved endpoints may have moved.
             machine.admit(Admission::Hold);
         }
@@ -111,19 +106,7 @@ impl Machine {
 
     pub(crate) fn receive(&self, orders: MachineOrders) {
         self.responses.fetch_add(1, Relaxed);
-        if self.is_rejected.swap(false, Relaxed) && self.is_warm.load(Relaxed) {
-            self.admit(Admission::Accept);
-        }
         self.update(|state| state.receive(orders));
-    }
-
-    /// The masters do not know this node. If it has been off, it may have been removed, and its data restored elsewhere, so
-    /// writes to its own copy would be lost. A running node keeps serving, because restored masters may lack its key.
-    pub(crate) fn note_rejection(&self) {
-        if self.has_booted && self.responses.load(Relaxed) == 0 {
-            self.is_rejected.store(true, Relaxed);
-            self.admit(Admission::Hold);
-        }
     }
 
     /// A removed node loses its tunnel and its endpoint updates, so it stays out of traffic until it has rejoined.
@@ -155,17 +138,9 @@ impl Machine {
     /// Why the node is not ready.
     fn problem(&self) -> Option<String> {
         let disabled = self.parts.balancer.is_none().then_some("the node's load balancer is disabled");
-        let rejected = self.is_rejected.load(Relaxed).then_some("the masters do not recognize the node");
         let starting = (!self.is_warm.load(Relaxed)).then_some("the node is starting");
         let broken = || self.parts.checks.reason_to_avoid(self.parts.node);
-        self.state
-            .borrow()
-            .departure()
-            .or(disabled)
-            .or(rejected)
-            .or(starting)
-            .map(str::to_owned)
-            .or_else(broken)
+        self.state.borrow().departure().or(disabled).or(starting).map(str::to_owned).or_else(broken)
     }
 
     async fn warm_up(&self, start: StartKind) {
@@ -185,8 +160,6 @@ impl Machine {
         };
         let _ = timeout(WARM_UP_LIMIT, connecting).await;
         if start == StartKind::Boot {
-            // The boot is saved only after the warm-up, so a restart of the agent does not end this wait.
-            until(|| !self.is_rejected.load(Relaxed)).await;
             self.admit(Admission::Accept);
         }
         self.is_warm.store(true, Relaxed);

@@ -117,7 +117,7 @@ impl Session {
     async fn sessions(&mut self) {
         // If a Hello omitted running instances, the masters would replace them.
         let mut holdings = self.parts.worker.holdings();
-        let mut duplicates = 0;
+        let (mut duplicates, mut is_removed) = (0, false);
         while holdings.wait_for(|holdings| holdings.complete).await.is_ok() {
             // The masters take a Hello to mean that the node can run instances, so wait for the engine. An existing
             // session stays open and reports an unresponsive engine.
@@ -132,11 +132,13 @@ impl Session {
             let was_connected =
                 self.connection.send_if_modified(|connection| connection.leader.take().is_some());
             if was_connected {
-                duplicates = 0;
+                (duplicates, is_removed) = (0, false);
+            }
+            if reports_removal(&end) && !std::mem::replace(&mut is_removed, true) {
+                self.leave_traffic().await;
             }
             if !matches!(&end, DisconnectReason::Redirected { leader, .. } if !leader.is_empty()) {
                 let state = if self.credentials.is_key_unknown() {
-                    self.parts.machine.iter().for_each(|machine| machine.note_rejection());
                     systemd::NOT_AUTHENTICATED
                 } else {
                     "not connected"
@@ -217,24 +219,17 @@ impl Session {
             () = self.credentials.renew_when_due(&master) => DisconnectReason::NewKey,
         };
         tracing::info!(leader = address, reason = %end, "the session ended");
-        // The session and the access check both end the stream of a removed node, and either may come first.
-        if let (DisconnectReason::Broken(status), Some(machine)) = (&end, &self.parts.machine)
-            && status
-                .get_details_error_info()
-                .is_some_and(|info| matches!(&*info.reason, "NODE_REMOVED" | "REVOKED"))
-        {
-            machine.note_removal();
-            // In a plaintext cluster, the node registers again by itself.
-            if self.credentials.is_secure() {
-                self.close_ports().await;
-            }
-        }
         end
     }
 
-    /// A removed node reaches no other node. Its clients try another address if they are refused, but not after an error.
-    async fn close_ports(&self) {
-        let Some(balancer) = &self.parts.balancer else { return };
+    /// A removed node reaches no other node, and its data may have been restored elsewhere. Its clients try another
+    /// address if they are refused, but not after an error.
+    async fn leave_traffic(&self) {
+        self.parts.machine.iter().for_each(|machine| machine.note_removal());
+        // In a plaintext cluster, the node registers again.
+        let Some(balancer) = self.parts.balancer.as_ref().filter(|_| self.credentials.is_secure()) else {
+            return;
+        };
         // A later session must send all endpoints again.
         self.parts.network.iter().for_each(|network| network.set_routing_digest(&[]));
         balancer
@@ -343,6 +338,12 @@ impl Session {
         }
         self.condition = condition;
     }
+}
+
+/// An unknown key is no evidence of a removal, because restored masters lack the newer keys.
+fn reports_removal(end: &DisconnectReason) -> bool {
+    let (DisconnectReason::Broken(status) | DisconnectReason::Refused(status)) = end else { return false };
+    status.get_details_error_info().is_some_and(|info| info.reason == "NODE_REMOVED")
 }
 
 fn is_duplicate(status: &tonic::Status) -> bool {

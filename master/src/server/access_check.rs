@@ -305,7 +305,12 @@ impl AccessCheck {
                 None => self.find_in_newest(look).await,
                 known => known,
             };
-            let Some((node, is_valid)) = node else { return Ok((Caller::Unknown, None)) };
+            let Some((node, is_valid)) = node else {
+                // A removed node can still make the public calls, to join again.
+                let is_removed = Method::at(path).is_some_and(|method| method.access == Access::Node)
+                    && self.store.snapshot().access().removed_keys.contains(&key);
+                return if is_removed { Err(AccessError::RemovedNode) } else { Ok((Caller::Unknown, None)) };
+            };
             if !is_valid && path != RENEW_NODE_KEY {
                 return Err(AccessError::KeyExpired);
             }
@@ -410,7 +415,9 @@ fn lost_access(store: &Store, credentials: Credentials, caller: &Caller) -> Opti
             }
         }
         // The node may have renewed its key in the meantime.
-        (Credentials::Key(_), Caller::Node(node)) if state.access().node_keys.contains_key(node) => None,
+        (Credentials::Key(_), Caller::Node(node)) => {
+            (!state.access().node_keys.contains_key(node)).then_some(AccessError::RemovedNode)
+        }
         _ => Some(AccessError::Revoked),
     }
 }

@@ -42,6 +42,11 @@ pub enum AccessError {
         "the masters do not recognize this node's key: join with a token from skein cluster join-token node --node NAME"
     )]
     UnknownNode,
+    #[error(
+        "this node was removed from the cluster: run skein leave --force on it, or join with a token from skein \
+         cluster join-token node --node NAME"
+    )]
+    RemovedNode,
     #[error("this node's key has expired: the agent must renew it")]
     KeyExpired,
     #[error("this connection belongs to node {node}, which cannot act on behalf of another node")]
@@ -78,6 +83,7 @@ impl AccessError {
             Self::Unconfirmed => "NO_LEADER",
             Self::Revoked | Self::PermissionsChanged => "REVOKED",
             Self::UnknownNode | Self::OtherName { .. } => "UNKNOWN_NODE",
+            Self::RemovedNode => "NODE_REMOVED",
             Self::SessionTooOld | Self::CodeNeedsLogin => "LOGIN_REQUIRED",
             Self::KeyExpired => "KEY_EXPIRED",
             Self::OtherNode { .. } => "OTHER_NODE",

@@ -10,7 +10,7 @@ mod tokens;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use imbl::{OrdMap, OrdSet};
+use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 use skein_common::{
     ConfigId, NodeId, Timestamp,
@@ -35,6 +35,9 @@ pub struct AccessState {
     pub users: OrdMap<String, Arc<User>>,
     pub tokens: TokenTable,
     pub node_keys: NodeKeyTable,
+    /// The keys of the last nodes that were removed, oldest first, so that a node that returns learns of its removal.
+    #[serde(skip_serializing_if = "Vector::is_empty")]
+    pub removed_keys: Vector<Digest>,
     pub secrets: OrdMap<String, Arc<Secret>>,
     /// Masters reject plaintext connections. False while a cluster that had no key is migrating to TLS.
     pub requires_tls: bool,

@@ -205,6 +205,8 @@ capabilities! {
         MissingPathRestores,
         /// A setting decides whether an unhealthy dependency fails `compose up`.
         UnhealthyDependencies,
+        /// The state records the keys of removed nodes.
+        RemovedNodeKeys,
     }
 }
 

@@ -424,7 +424,7 @@ async fn node_key_authenticates_only_its_node_until_removal() {
     let mut nodes = v1::node_service_client::NodeServiceClient::new(cluster.root());
     nodes.delete_node(remove).await.unwrap();
     while let Ok(Some(_)) = session.message().await {}
-    assert_eq!(reason(&one.session(1).await.unwrap_err()), "UNKNOWN_NODE");
+    assert_eq!(reason(&one.session(1).await.unwrap_err()), "NODE_REMOVED");
     root.list_tokens(v1::ListTokensRequest::default()).await.unwrap();
     cluster.stop().await;
 }

@@ -84,7 +84,7 @@ fn regular_tests() -> Vec<MachineTest> {
         configs::config_edits_roll_out_and_restarts_work_without_masters,
         console::smoke,
         outages::continuity::killing_an_instance_fails_no_retryable_request,
-        outages::reboots::a_node_that_was_removed_while_off_serves_only_after_it_rejoins,
+        outages::reboots::a_node_that_was_removed_in_its_absence_serves_only_after_it_rejoins,
         outages::reboots::reboots_are_graceful_with_and_without_masters,
         network::edge::host_mode_ports_and_proxy_protocol_work,
         outages::engine::an_ordinary_user_deploys_copies_and_attaches,

@@ -52,7 +52,7 @@ secrets:
   token: { external: true }
 ";
 /// Why the masters reject the agent of a removed node.
-const UNKNOWN: &str = "the masters do not recognize this node's key";
+const REMOVED: &str = "this node was removed from the cluster";
 /// All that a machine has written to its disk, including Docker's data, and the logs.
 const DISKS: &str = "/.disk /mnt";
 const AUDIT_LOG: &str = "/var/lib/skein/master/audit.jsonl";
@@ -376,7 +376,7 @@ pub async fn killed_processes_rejoin_but_a_removed_node_needs_a_new_token() -> R
 
 /// Returns how often the second agent has logged that the masters reject it.
 fn refusals(cluster: &Deployment) -> usize {
-    cluster.agents[1].output().matches(UNKNOWN).count()
+    cluster.agents[1].output().lines().filter(|line| line.contains("WARN") && line.contains(REMOVED)).count()
 }
 
 async fn refused(cluster: &Deployment, times: usize, limit: Duration) -> Result<()> {

@@ -537,6 +537,28 @@ mod tests {
     }
 
     #[test]
+    fn the_key_of_a_removed_node_is_recorded_until_it_joins_again() {
+        for (level, is_recorded) in [(FeatureLevel::SIXTH, false), (FeatureLevel::SEVENTH, true)] {
+            let mut cluster = Cluster::new(1);
+            cluster.state.level = level;
+            let id = cluster.node("n1");
+            let join = |cluster: &mut Cluster| {
+                let create =
+                    token(cluster, TOKEN, TokenKind::Node { uses_left: Some(1), name: "n1".to_owned() });
+                run(cluster, create);
+                let join =
+                    AccessCommand::JoinNode { token: TOKEN, node: id, name: "n1".to_owned(), key: KEY };
+                run(cluster, join).outcome.unwrap();
+            };
+            join(&mut cluster);
+            cluster.accept(CommandKind::DeleteNode { id, expected: None, force: true });
+            assert_eq!(cluster.state.reloaded().access().removed_keys.contains(&KEY), is_recorded);
+            join(&mut cluster);
+            assert!(cluster.state.access().removed_keys.is_empty());
+        }
+    }
+
+    #[test]
     fn the_password_of_the_volume_backups_is_in_use() {
         let (mut cluster, mut config) = (Cluster::new(1), skein_common::cluster::ClusterConfig::default());
         cluster.state.level = crate::FeatureLevel::FIFTH;

@@ -104,32 +104,46 @@ pub async fn reboots_are_graceful_with_and_without_masters() -> Result<()> {
 }
 
 /// Its data may have been restored elsewhere, so the writes that it would acknowledge would be lost.
-pub async fn a_node_that_was_removed_while_off_serves_only_after_it_rejoins() -> Result<()> {
-    // Longer than a node waits for a master and for its peers after a boot.
-    const WARM_UP: Duration = Duration::from_secs(25);
+pub async fn a_node_that_was_removed_in_its_absence_serves_only_after_it_rejoins() -> Result<()> {
     const SITE: &str = "services: { web: { image: 'skein-sample:v1', ports: ['80:8080'],
       deploy: { placement: { constraints: [node.hostname == n2] } } } }";
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     let (visitor, node, agent) = (cluster.node("n1")?, cluster.node("n2")?, &cluster.agents[1]);
     cluster.deploy("app", SITE).await?;
-    let request = format!("curl -fsS -m 1 {}", node.address());
-    let responds = async |expected: bool| {
-        let response = visitor.run(&request).await;
-        wait::expect(response.is_ok() == expected, || format!("{response:?}"))
+    let request = format!("curl -fs -m 1 -o /dev/null {} && echo 0 || echo $?", node.address());
+    let curl_exits_with = async |code: &str| {
+        wait::until(&format!("curl exits with {code}"), LIMIT, async || {
+            let found = visitor.run(&request).await.map_err(|error| format!("{error:#}"))?;
+            wait::expect(found.trim() == code, || found.clone())
+        })
+        .await
     };
-    wait::until("the site responds", LIMIT, async || responds(true).await).await?;
-    // A clean stop saves the node's assignments.
-    agent.stop().await?;
-    node.power_off().await?;
-    cluster.skein(&["node", "rm", "n2", "--force"]).await?;
-    node.boot().await?;
-    wait::throughout("the removed node does not respond", WARM_UP, async || responds(false).await).await?;
-    ensure!(node.run("docker ps").await?.contains("app_web"), "without a container, nothing could respond");
+    let (responds, refuses) = ("0", "7");
+    curl_exits_with(responds).await?;
+    for is_booted in [false, true] {
+        // A clean stop saves the node's assignments.
+        agent.stop().await?;
+        cluster.skein(&["node", "rm", "n2", "--force"]).await?;
+        if is_booted {
+            node.power_off().await?;
+            node.boot().await?;
+        } else {
+            agent.start().await?;
+        }
+        wait::until("the node learns of its removal", LIMIT, async || {
+            node.run("systemctl status skein-agent | grep 'Status.*was removed'")
+                .await
+                .map_err(|error| format!("{error:#}"))
+        })
+        .await?;
+        curl_exits_with(refuses).await?;
 
-    agent.stop().await?;
-    cluster.give_token(agent).await?;
-    agent.start().await?;
-    wait::until("the node serves again", LIMIT, async || responds(true).await).await?;
+        agent.stop().await?;
+        cluster.give_token(agent).await?;
+        agent.start().await?;
+        cluster.ready("app_web", 1, LIMIT).await?;
+        curl_exits_with(responds).await?;
+    }
     cluster.machines.passed();
     Ok(())
 }

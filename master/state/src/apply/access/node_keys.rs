@@ -14,6 +14,8 @@ use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection},
 };
 
+const MAX_REMOVED_KEYS: usize = 1_000;
+
 pub(super) fn join_node(
     step: &mut ApplyContext<'_>,
     digest: Digest,
@@ -60,6 +62,7 @@ pub(super) fn join_node(
         } else {
             access.tokens.insert(used);
         }
+        access.removed_keys.retain(|removed| *removed != key);
         access.node_keys.insert(
             node,
             Arc::new(NodeKey { digest: key, expires_at, next: None, name: is_bound.then(|| only.clone()) }),
@@ -95,6 +98,15 @@ pub(super) fn confirm_key(step: &mut ApplyContext<'_>, node: NodeId, used: Diges
 
 /// Revokes the key of a removed node, and bars the node from the join tokens that it may still have.
 pub(in crate::apply) fn revoke_removed(step: &mut ApplyContext<'_>, node: &Node) {
+    if let Ok(key) = key_of(step, node.id)
+        && step.state.supports(Capability::RemovedNodeKeys)
+    {
+        change(step, |access| {
+            let keys = &mut access.removed_keys;
+            keys.extend(key.next.into_iter().chain([key.digest]));
+            *keys = keys.skip(keys.len().saturating_sub(MAX_REMOVED_KEYS));
+        });
+    }
     revoke_key(step, node.id);
     if !step.state.supports(Capability::NodeKeyRules) {
         return;
