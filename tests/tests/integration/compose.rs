@@ -89,6 +89,20 @@ async fn the_scale_flag_overrides_the_count_of_a_removed_autoscaler() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn up_waits_for_the_replicas_that_the_scale_flag_adds_after_an_autoscaler() -> Result<()> {
+    let shop =
+        Shop::up("web: { image: 'a:1', scale: 3, x-skein: { autoscale: { min: 1, max: 1 } } }").await?;
+    shop.write("web: { image: 'a:1', scale: 3 }")?;
+    shop.succeeds("compose up -d").await?;
+    let engine = shop.cluster.engine("n1")?;
+    assert_eq!(engine.running(), 1);
+    engine.set_faults(|faults| faults.latency.start = std::time::Duration::from_secs(2));
+    shop.succeeds("compose up -d --scale web=3").await?;
+    assert_eq!(engine.running(), 3);
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_recreate_still_removes_orphans_and_waits() -> Result<()> {
     let shop = Shop::up("db: { image: 'a:1', scale: 2 }, old: { image: 'a:1' }").await?;
     shop.write("db: { image: 'a:2' }")?;

@@ -136,15 +136,17 @@ impl DeployArgs {
     }
 
     /// After a policy is removed, a deployment keeps the autoscaler's last count if the declared one has not changed.
-    pub async fn enforce_scale(&self, app: &App, stack: &Stack) -> Result<(), Failure> {
+    /// Returns the services that had to be scaled.
+    pub async fn enforce_scale(&self, app: &App, stack: &Stack) -> Result<Vec<Service>, Failure> {
+        let mut scaled = Vec::new();
         for own in stack.services.iter().filter(|one| self.scale.iter().any(|(key, _)| *key == one.key)) {
             let Some(count) = own.spec.replicas().filter(|_| !own.spec.has_active_policy()) else { continue };
             let service = app.api.service(&own.spec.name).await?;
             if !service.stopped && spec_of(&service).is_some_and(|spec| spec.replicas() != Some(count)) {
-                app.api.scale(&own.spec.name, count).await?;
+                scaled.push(app.api.scale(&own.spec.name, count).await?);
             }
         }
-        Ok(())
+        Ok(scaled)
     }
 
     /// A deployment keeps the number of replicas that the autoscaler has chosen, so it would ignore `--scale`.

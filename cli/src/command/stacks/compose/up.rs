@@ -232,11 +232,11 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
         false => None,
     };
     let started = Box::pin(start(app, project, &mut stack, &mut kept, args, dry_run)).await?;
-    let changed = Box::pin(kept.apply(app, project, args.attached.aborts(), dry_run)).await?;
+    let mut changed = Box::pin(kept.apply(app, project, args.attached.aborts(), dry_run)).await?;
     if dry_run {
         return Ok(());
     }
-    Box::pin(args.deploy.enforce_scale(app, &stack)).await?;
+    changed.extend(Box::pin(args.deploy.enforce_scale(app, &stack)).await?);
     let options = args.options(app);
     let ready = Box::pin(async {
         if let Some(started) = &started {
