@@ -244,6 +244,7 @@ mod tests {
     #[test]
     fn all_violations_are_reported_together() {
         let wire = v1::ClusterConfig {
+            compose: None,
             entry_point: None,
             sizing: None,
             logs: None,
