@@ -134,6 +134,12 @@ async fn up_outlasts_a_stop_from_elsewhere() -> Result<()> {
     let engine = shop.cluster.engine("n1")?;
     engine.set_faults(|faults| faults.latency.stop = Duration::from_secs(3));
     let mut up = shop.attached("up").await?;
+    // An earlier stop would supersede the deployment, which fails `up`.
+    wait::until("the deployment has ended", LIMIT, async || {
+        let history = shop.succeeds("stack history shop").await.map_err(|error| error.to_string())?;
+        wait::expect(!history.contains("in progress"), || history.clone())
+    })
+    .await?;
     let ended = async { Ok((up.ended().await?, engine.running())) };
     let ((status, running), _) = tokio::try_join!(ended, shop.succeeds("compose stop"))?;
     assert_eq!((status.code(), running), (Some(0), 0), "{}", up.output());
