@@ -55,18 +55,16 @@ impl SimCluster {
         if records.is_empty() {
             self.violate(Promise::VisitorsFollowTheNodes, "the entry point is empty".to_owned());
         }
-        let model = &mut self.entry_point;
-        model
-            .cached_until
-            .extend(model.records.difference(&records).map(|old| (old.clone(), self.now + TTL)));
+        let (until, model) = (self.calendar() + TTL, &mut self.entry_point);
+        model.cached_until.extend(model.records.difference(&records).map(|old| (old.clone(), until)));
         model.records = records;
         Ok(())
     }
 
     pub(super) fn check_visitors_have_left(&mut self, node: usize) {
-        let (model, machine) = (&mut self.entry_point, &self.nodes[node]);
+        let (now, model, machine) = (self.calendar(), &mut self.entry_point, &self.nodes[node]);
         let is_cached =
-            model.cached_until.get(&machine.description.address).is_some_and(|until| self.now < *until);
+            model.cached_until.get(&machine.description.address).is_some_and(|until| now < *until);
         let has_visitors = is_cached || model.records.contains(&machine.description.address);
         if !model.were_last.remove(&node) && has_visitors && self.has_entry_point() {
             let message = format!("{} reboots while visitors still resolve to it", self.nodes[node].name);

@@ -14,7 +14,8 @@ use skein_common::{
     service::{RESTARTED_LABEL, RestartCondition, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
-    AppliedCommand, Capability, ClusterState, state::StateChange, workloads::command_runs::RunPurpose,
+    AppliedCommand, Capability, ClusterState, command::Plan, state::StateChange,
+    workloads::command_runs::RunPurpose,
 };
 
 use crate::{
@@ -28,6 +29,8 @@ use crate::{
 pub struct InterruptionLedger {
     /// Instances that the masters have given up, and why each may stop as the last container of its service.
     given_up: BTreeMap<InstanceId, Option<Excuse>>,
+    /// Instances that their latest plan ends because a user has stopped the service. A start may be committed first.
+    planned_stops: BTreeSet<InstanceId>,
     /// When each instance first had a running container.
     pub started: BTreeMap<InstanceId, u64>,
     /// The latest placed instance of each slot.
@@ -44,6 +47,17 @@ pub struct InterruptionLedger {
 }
 
 impl InterruptionLedger {
+    /// `state` is the one that the plan was made for.
+    pub(in crate::cluster) fn record_plan(&mut self, state: &ClusterState, plan: &Plan) {
+        for instance in plan.desire.iter().filter_map(|change| state.instance(change.instance)) {
+            if state.service(instance.service).is_some_and(|service| service.is_stopped()) {
+                self.planned_stops.insert(instance.id);
+            } else {
+                self.planned_stops.remove(&instance.id);
+            }
+        }
+    }
+
     /// A successor that is given up while its predecessor stays has replaced nothing.
     fn return_slot(&mut self, state: &ClusterState, successor: &Instance) {
         if let Some(holder) = successor.beside.and_then(|id| state.instance(id)).filter(|one| one.is_live())
@@ -124,7 +138,8 @@ impl SimCluster {
             }
             if let Some(old) = old.filter(|old| old.is_live() && !instance.is_live()) {
                 let is_unused = !old.is_ready() && (is_outdated(before, old) || old.beside.is_some());
-                ledger.given_up.insert(instance.id, is_unused.then_some(Excuse::NeverServed));
+                let requested = ledger.planned_stops.remove(&instance.id).then_some(Excuse::Requested);
+                ledger.given_up.insert(instance.id, is_unused.then_some(Excuse::NeverServed).or(requested));
                 ledger.return_slot(after, old);
             } else if old.is_some() && instance.is_live() {
                 ledger.given_up.remove(&instance.id);

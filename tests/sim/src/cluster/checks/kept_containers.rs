@@ -18,9 +18,10 @@ impl SimCluster {
         else {
             return;
         };
-        let earlier = state
-            .instances_in(own.service, own.slot)
-            .filter(|one| one.created_revision < own.created_revision);
+        // The replica's container is the holder's, and not that of an earlier attempt to replace it.
+        let earlier = state.instances_in(own.service, own.slot).filter(|one| {
+            one.created_revision < own.created_revision && own.beside.is_none_or(|holder| holder == one.id)
+        });
         let predecessor = earlier.max_by_key(|one| one.created_revision).filter(|one| {
             one.desired == DesiredState::Stop
                 && own.lineage != Some(own.id)

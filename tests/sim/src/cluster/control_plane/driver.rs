@@ -151,11 +151,14 @@ impl SimCluster {
         let (state, now) = (&self.masters[master].leads.as_ref()?.state, self.master_time(master));
         let violation = match kind {
             CommandKind::Plan(plan) => {
+                // A new leader's clock may be behind the times in the state.
+                let now = now.max(state.time());
                 let baseless = plans::disruption(state, plan, now)
                     .or_else(|| rules::released_too_early(state, plan))
                     .or_else(|| rules::repeated_lost_run(state, plan))
                     .or_else(|| rules::premature_rollout_step(state, plan, now))
                     .or_else(|| crate::cluster::checks::pace::unmonitored_rollout(state, plan, now));
+                self.interruptions.record_plan(state, plan);
                 self.check_stops_have_reasons(master, plan);
                 self.check_extra_replicas(master, plan);
                 baseless

@@ -17,6 +17,8 @@ use crate::cluster::{
 
 const SILENCE: u64 = 3 * HEARTBEAT;
 const CONNECT_LIMIT: u64 = 1_000;
+/// The longest delay of an agent's first attempt after a session has ended.
+const FIRST_DIAL: u64 = 100;
 
 impl SimCluster {
     pub(in crate::cluster) fn dial(&mut self, node: usize, life: u64) {
@@ -48,9 +50,13 @@ impl SimCluster {
 
     /// Closes the stream, and reconnects after a short delay.
     pub(in crate::cluster) fn hang_up(&mut self, node: usize, life: u64) {
+        self.reconnect_within(node, life, 1_500);
+    }
+
+    fn reconnect_within(&mut self, node: usize, life: u64, longest: u64) {
         let Some(open) = self.agent(node, life).and_then(|agent| agent.stream.take()) else { return };
         self.send(open.id, Direction::ToMaster, SimMessage::Closed);
-        self.after(10, 1_500, SimEvent::Dial { node, life });
+        self.after(10, longest, SimEvent::Dial { node, life });
     }
 
     pub(in crate::cluster) fn beat(&mut self, node: usize, life: u64) {
@@ -60,7 +66,8 @@ impl SimCluster {
         let open = agent.stream.as_ref().map(|open| (open.id, open.welcomed, now - open.heard > SILENCE));
         let status = agent.machine.status();
         match open {
-            Some((_, _, true)) => self.hang_up(node, life),
+            // The model notices a silence up to one heartbeat late, so a long delay would outlast the leader's patience.
+            Some((_, _, true)) => self.reconnect_within(node, life, FIRST_DIAL),
             Some((id, true, false)) => self.send(id, Direction::ToMaster, SimMessage::Heartbeat(status)),
             Some((_, false, false)) | None => {}
         }

@@ -1,0 +1,18 @@
+# The model of an agent took longer to find a new leader than the agent does, so a healthy node was given up.
+{"seed":131,"nodes":3,"conditions":{"shares_machines":true,"hostile_network":false,"backups_in_cluster":false,"has_entry_point":true,"first_level":null},"reaches":["SingletonsRunOnce"]}
+[{"Deploy":{"name":"web","replicas":3,"storage":null,"route":false,"reservation":false,"probe":false,"stops_for_backups":false}},0]
+[{"Compose":[{"version":0,"database":null,"media":"HostPath","workers":2,"is_second":false,"is_renamed":false,"crashes":false},{"Migrate":2}]},27]
+[{"Compose":[{"version":0,"database":null,"media":"HostPath","workers":2,"is_second":false,"is_renamed":false,"crashes":false},{"Up":{"with_tools":false,"accepts_change":false}}]},2]
+[{"Deploy":{"name":"worker","replicas":1,"storage":"ImageVolume","route":false,"reservation":false,"probe":false,"stops_for_backups":false}},0]
+[{"Deploy":{"name":"db","replicas":1,"storage":null,"route":false,"reservation":false,"probe":false,"stops_for_backups":false}},0]
+[{"Deploy":{"name":"wiki","replicas":2,"storage":null,"route":false,"reservation":false,"probe":false,"stops_for_backups":false}},0]
+[{"Service":["worker","BackUp"]},1]
+[{"Compose":[{"version":1,"database":null,"media":"HostPath","workers":2,"is_second":false,"is_renamed":false,"crashes":false},{"Up":{"with_tools":false,"accepts_change":false}}]},38]
+["Rebalance",41]
+[{"Service":["wiki",{"Scale":0}]},1]
+[{"Service":["web",{"Scale":2}]},2]
+[{"Service":["wiki",{"Release":{"defect":"MigrationFails","changes_port":true}}]},61]
+[{"Node":[7,"RestartAgent"]},6]
+[{"Node":[53,{"PowerOff":{"seconds":119}}]},41]
+[{"Pool":0},5]
+[{"Node":[0,{"Unplug":{"seconds":1}}]},45]
