@@ -320,4 +320,18 @@ impl SimCluster {
         }
         Some(())
     }
+
+    /// The replica stays with its original, even if another machine has already written the backup.
+    pub(super) fn record_abandoned_restore(&mut self, task: &VolumeTask) -> Option<()> {
+        let VolumeWork::Restore(restore) = &task.work else { return None };
+        let volume = self.directory_of(restore.service, restore.volumes.first()?)?;
+        let position = |id| self.nodes.iter().position(|node| node.id == id);
+        let original = position(self.raft.state.volumes().data_node(restore.service, restore.slot)?)?;
+        let copy = position(task.node).filter(|copy| *copy != original)?;
+        if self.nodes[original].stale.remove(&volume) {
+            self.bindings.record_move(copy, original, &volume);
+            self.nodes[copy].stale.insert(volume);
+        }
+        Some(())
+    }
 }

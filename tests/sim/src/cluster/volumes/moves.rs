@@ -186,6 +186,10 @@ impl SimCluster {
                         self.nodes[to].stale.extend(work.volumes.iter().cloned());
                     }
                 }
+                VolumeEffect::Replica(VolumeCommand {
+                    change: VolumeChange::RestoreFailed { unchanged: true, .. },
+                    ..
+                }) => _ = update.task.as_ref().and_then(|task| self.record_abandoned_restore(task)),
                 VolumeEffect::Availability { node, availability, .. } => {
                     self.user.availability.insert(*node, *availability);
                     let drained = position(self, *node).filter(|_| *availability == Availability::Drained);
