@@ -7,7 +7,6 @@ use std::sync::Arc;
 use skein_common::{
     NodeId,
     access::Digest,
-    pool::PoolPhase,
     routed::{NetworkStatus, TUNNEL_PORT, TunnelKey},
 };
 use skein_master_leader::epoch::LeaderEpoch;
@@ -29,11 +28,10 @@ fn key_from(bits: u64) -> [u8; 32] {
 
 impl SimCluster {
     /// Gives a new or removed node a token, with which it registers its key. A pool's machine gets one only while
-    /// the pool has a record of it, because an operator knows of no other, and not after the pool has removed its node.
+    /// the pool has a record of it, because an operator knows of no other.
     pub(in crate::cluster) fn admit(&mut self, master: usize, epoch: LeaderEpoch, node: usize) {
-        let record = self.raft.state.pools().find_map(|pool| pool.nodes.get(&self.nodes[node].name));
-        let is_expected = record.is_some_and(|own| own.phase != PoolPhase::Deleting || own.node.is_none());
-        if !is_expected && self.pool_machines().contains(&node) {
+        let is_recorded = self.raft.state.pools().any(|pool| pool.nodes.contains_key(&self.nodes[node].name));
+        if !is_recorded && self.pool_machines().contains(&node) {
             return;
         }
         let (name, node) = (self.nodes[node].name.clone(), self.nodes[node].id);
