@@ -27,7 +27,10 @@ use skein_common::{
     instance::{DesiredState, MAX_LISTENED_PORTS, assignment::Assignment},
     service::{ContainerOptions, ContainerSpec},
 };
-use tokio::{sync::Semaphore, time};
+use tokio::{
+    sync::{Semaphore, watch},
+    time,
+};
 
 use super::{attach_gate::AttachGate, disk_guard, home_guard, hooks};
 use crate::{
@@ -74,6 +77,8 @@ struct ExecutorShared {
     wanted: Mutex<Option<BTreeSet<InstanceId>>>,
     /// Also those from the checkpoint.
     assignments: Mutex<Vec<Arc<Assignment>>>,
+    /// The instances whose grace period is zero. A user sets that to end a stop that is in progress.
+    without_grace: watch::Sender<BTreeSet<InstanceId>>,
     gate: AttachGate,
     archive: Arc<LogArchive>,
     /// The containers that a task is archiving and removing.
@@ -103,6 +108,7 @@ impl Executor {
             sequence: AtomicU64::new(1),
             wanted: Mutex::default(),
             assignments: Mutex::default(),
+            without_grace: watch::Sender::default(),
             gate: AttachGate::default(),
             archive,
             archiving: Mutex::default(),
@@ -116,12 +122,14 @@ impl Executor {
         Self { runtime, owner, files, project, puller, shared: Arc::new(shared) }
     }
 
-    /// Drops the queued starts of instances that should no longer run.
+    /// Drops the queued starts of instances that should no longer run, and kills stopping ones without a grace period.
     pub(crate) fn set_assignments(&self, assignments: &Assignments) {
         let wanted = assignments.iter().filter(|one| one.desired == DesiredState::Run);
         let mut known = self.shared.wanted.lock();
         self.shared.gate.retain(known.insert(wanted.map(|one| one.instance).collect()));
         drop(known);
+        let without_grace = assignments.iter().filter(|one| one.container.stop_grace.is_zero());
+        self.shared.without_grace.send_replace(without_grace.map(|one| one.instance).collect());
         let has_files = |all: &[Arc<Assignment>]| {
             all.iter().flat_map(|one| &one.container.mounts).any(|mount| mount.options.files.is_some())
         };
@@ -340,8 +348,16 @@ impl Executor {
                 self.run_post_start(*instance, container).await
             }
             EngineAction::Stop { instance, container, grace } => {
-                let _permit = stops.acquire().await;
-                return self.stop(*instance, container, *grace).await;
+                let graceful = async {
+                    let _permit = stops.acquire().await;
+                    self.stop(*instance, container, *grace).await
+                };
+                let mut without_grace = self.shared.without_grace.subscribe();
+                tokio::select! {
+                    stopped = graceful => return stopped,
+                    _ = without_grace.wait_for(|all| all.contains(instance)), if !grace.is_zero() => {}
+                }
+                with_timeout(STEP_LIMIT, self.runtime.stop(container, Duration::ZERO)).await
             }
             EngineAction::Remove { instance, container } => {
                 self.archive_and_remove(*instance, container).await

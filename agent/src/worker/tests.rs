@@ -188,6 +188,29 @@ async fn assigned_instances_start_without_delay() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_grace_period_of_zero_ends_a_stop_that_is_in_progress() {
+    let engine = FakeRuntime::new();
+    engine.set_faults(|faults| faults.latency.stop = SOON);
+    let mut running = WorkerFixture::joined(&engine).await;
+    let stopping = |number, seconds| {
+        let mut one = assignment(number, DesiredState::Stop);
+        one.container.stop_grace = Duration::from_secs(seconds);
+        one
+    };
+    running.set(vec![assignment(1, DesiredState::Run), assignment(2, DesiredState::Run)]).await;
+    running.wait(|holdings| (1..=2).all(|n| progress(holdings, n) == Some((1, InstancePhase::Ready)))).await;
+    let began = Instant::now();
+    running.set(vec![stopping(1, 600), stopping(2, 600)]).await;
+    time::sleep(Duration::from_secs(60)).await;
+    running.set(vec![stopping(1, 0), stopping(2, 1)]).await;
+    running.wait_progress(1, 1, InstancePhase::Stopped).await;
+    assert_eq!(began.elapsed(), Duration::from_secs(60));
+    running.wait_progress(2, 1, InstancePhase::Stopped).await;
+    assert_eq!(began.elapsed(), Duration::from_secs(600));
+    running.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn exited_container_restarts_immediately_then_backs_off() {
     let engine = FakeRuntime::new();
     let mut running = WorkerFixture::joined(&engine).await;

@@ -459,14 +459,14 @@ END
     if docker compose run -d typo; then return 1; fi
     docker compose down --remove-orphans
 
-    printf 'FROM box:1\nCMD ["sh", "-c", "trap : TERM; touch /up; while :; do sleep 1; done"]\n' >Dockerfile
+    printf 'FROM box:1\nCMD ["sh", "-c", "trap %s TERM; touch /up; while :; do sleep 1; done"]\n' "'touch /term'" >Dockerfile
     echo 'services: { app: { build: ., stop_grace_period: 10m } }' >compose.yaml
     docker compose create
     docker cp Dockerfile shop-app-1:/
     $DOCKER_CONFIG/cli-plugins/docker-compose up 2>err &
     eventually docker exec shop-app-1 test -e /up
     kill $!
-    eventually shows app stopping
+    eventually docker exec shop-app-1 test -e /term
     kill $!
     wait $! || [ $? = 130 ]
     shows app 'Exited .137'

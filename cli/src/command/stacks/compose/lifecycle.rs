@@ -74,13 +74,6 @@ async fn stop_selected(
         legacy::lifecycle::warn_of_timeout(app, timeout);
         legacy::lifecycle::stop(app, &services).await?
     };
-    // A stop that is in progress keeps its grace period.
-    let is_stopping = |one: &&Service| one.stopped && one.status.as_ref().is_some_and(|own| own.stopping > 0);
-    for service in services.iter().filter(|_| timeout.duration() == Some(Duration::ZERO)).filter(is_stopping)
-    {
-        // The container may have exited in the meantime, and the wait reports one that has not.
-        let _failed = signals::send(app, service, Signal::KILL).await;
-    }
     follow(app, &stopped, "stopping", &wait_for_stops(&services, timeout)).await
 }
 
