@@ -458,6 +458,10 @@ impl<'a> PlanDraft<'a> {
                         explanation += "; pools.max_hourly_cost allows no more nodes";
                     }
                     self.explain(waiting, &explanation);
+                    // A move that starts first is dropped, so nothing would use the capacity of its victims.
+                    if let (Some(_), Some(_)) = self.succession(waiting) {
+                        continue;
+                    }
                     // Preemption may choose any node, including one with a stale copy of the volumes.
                     unplaced += usize::from(item.pinned.is_none() && item.former_copies.is_empty());
                     pinned.extend(item.pinned);

@@ -114,6 +114,30 @@ fn rebalancing_does_not_wait_for_unschedulable_instances() {
 }
 
 #[test]
+fn a_move_whose_capacity_is_taken_preempts_nothing() {
+    let large = |name, replicas| reserving(replicated(name, replicas), 100, 3 * GIB);
+    let mut cluster = Cluster::new(1);
+    let web = cluster.create(large("web", 2));
+    cluster.settle();
+    let target = cluster.add_node(node("n2"));
+    let mut spec = large("low", 1);
+    spec.placement.priority = 10;
+    let low = cluster.create(spec);
+    cluster.settle();
+    cluster.set_availability(target, Availability::Paused);
+    let pending = cluster.create(large("pending", 1));
+    cluster.settle();
+    let spared = cluster.live(low);
+
+    cluster.set_availability(target, Availability::Active);
+    ask(&mut cluster, RebalanceGoal::Even);
+    assert!(!next(&cluster.state, cluster.now).is_empty(), "a move is due");
+    finish_rebalancing(&mut cluster, &[(web, 2), (low, 1)]);
+    assert_eq!(cluster.live(low), spared);
+    assert_eq!(spread(&cluster, pending), counts(&[("n2", 1)]));
+}
+
+#[test]
 fn rebalancing_waits_for_an_unresponsive_node() {
     // The node's eventual liveness, how many instances are moved to it, and whether the wait times out.
     for (then, moves, in_vain) in

@@ -67,9 +67,7 @@ impl SimCluster {
         let status = agent.machine.status();
         match open {
             // The model notices a silence up to one heartbeat late, so a long delay would outlast the leader's patience.
-            Some((_, _, true)) if self.settings.story => self.reconnect_within(node, life, FIRST_DIAL),
-            // A storm does not promise that healthy nodes are kept.
-            Some((_, _, true)) => self.hang_up(node, life),
+            Some((_, _, true)) => self.reconnect_within(node, life, FIRST_DIAL),
             Some((id, true, false)) => self.send(id, Direction::ToMaster, SimMessage::Heartbeat(status)),
             Some((_, false, false)) | None => {}
         }
