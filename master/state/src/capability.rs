@@ -207,6 +207,8 @@ capabilities! {
         UnhealthyDependencies,
         /// The state records the keys of removed nodes.
         RemovedNodeKeys,
+        /// A machine that joins again while its pool deletes it starts paused.
+        RejoinedMachines,
     }
 }
 

@@ -278,7 +278,7 @@ fn next(
             None => Some((PoolChange::Discard, REMOVED.to_owned())),
         },
         PoolPhase::Deleting => {
-            if record.node.is_none()
+            if state.is_abandoned(record)
                 && let Some(late) = state.nodes().find(|node| matches_record(pool, record, node))
             {
                 return Some((PoolChange::Join { node: late.id }, String::new()));

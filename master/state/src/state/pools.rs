@@ -75,6 +75,13 @@ impl ClusterState {
         self.pools().flat_map(|pool| pool.nodes.values()).find(|record| record.node == Some(node))
     }
 
+    /// Whether the machine is being deleted and has no node, because it never joined or its node was removed.
+    #[must_use]
+    pub fn is_abandoned(&self, record: &PoolNode) -> bool {
+        let is_removed = |id| self.supports(Capability::RejoinedMachines) && self.node(id).is_none();
+        record.phase == PoolPhase::Deleting && record.node.is_none_or(is_removed)
+    }
+
     /// The nodes whose machines are being deleted, so that their silence is expected.
     #[must_use]
     pub fn released_nodes(&self) -> BTreeSet<NodeId> {

@@ -73,6 +73,25 @@ fn a_released_node_cannot_be_activated() {
 }
 
 #[test]
+fn a_machine_that_joins_again_during_its_deletion_gets_no_instances() {
+    let (mut test, id) = started(1);
+    let (name, first) = (test.first_name(id), test.nodes(id)[0]);
+    test.drop_minimum(id);
+    for change in [PoolChange::Cordon, PoolChange::Drain, PoolChange::Delete] {
+        test.apply_step(id, &name, change, "");
+    }
+    test.judge_all(id, Liveness::Down);
+    test.apply_step(id, &name, PoolChange::Discard, "");
+    assert!(test.cluster.state.node(first).is_none());
+    let second = test.cluster.add_node(node(&name));
+    assert_eq!(test.cluster.state.node(second).unwrap().availability, Availability::Paused);
+    test.apply_step(id, &name, PoolChange::Join { node: second }, "");
+    assert_eq!((test.nodes(id), test.phases(id)), (vec![second], vec![PoolPhase::Deleting]));
+    test.wait(5);
+    assert!(test.machines[&id].is_empty());
+}
+
+#[test]
 fn a_running_machine_that_is_not_listed_is_reported() {
     let (mut test, id) = started(1);
     test.machines.clear();

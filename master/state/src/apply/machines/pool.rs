@@ -276,7 +276,7 @@ fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId
     // If the node was deleted by a user and has come back, the machine has a new node.
     let has_lost = again && record.node.is_none_or(|known| step.state.node(known).is_none());
     // The machine was abandoned but has joined after all. If it may already run instances, it is kept.
-    let is_late = record.phase == PoolPhase::Deleting && record.node.is_none();
+    let is_late = step.state.is_abandoned(record);
     if !record.phase.is_provisioning() && !has_lost && !is_late {
         return None;
     }

@@ -13,14 +13,14 @@ use crate::{
     command::{Precondition, Rejection},
 };
 
-/// A machine of `skein pool check` starts paused, because an instance with data would keep it. So does one that was
-/// abandoned while it booted, because its deletion would destroy that data.
+/// A machine of `skein pool check` starts paused, because an instance with data would keep it. So does an abandoned
+/// one, because its deletion would destroy that data.
 pub(in crate::apply) fn initial_availability(state: &ClusterState, node: &NodeDescription) -> Availability {
     let provider_id = node.labels.get(PROVIDER_ID_LABEL).map(String::as_str);
     let mut records = state.pools().flat_map(|pool| pool.nodes.values());
     let is_temporary = state.supports(Capability::PoolVerification)
         && records.any(|one| {
-            let is_abandoned = one.phase == PoolPhase::Deleting && one.node.is_none() && !one.unverified;
+            let is_abandoned = state.is_abandoned(one) && !one.unverified;
             (is_abandoned || one.retirement == Some(Retirement::Check))
                 && one.is_node(&node.name, provider_id)
         });
