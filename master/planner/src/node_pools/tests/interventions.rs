@@ -2,7 +2,7 @@
 
 use skein_common::{
     Resources,
-    pool::{NodeTemplate, PoolObstacle},
+    pool::{NodeTemplate, PROVIDER_ID_LABEL, PoolObstacle},
 };
 use skein_master_state::command::PoolControl;
 
@@ -72,8 +72,8 @@ fn a_released_node_cannot_be_activated() {
     assert!(test.cluster.apply(activate).outcome.is_err());
 }
 
-#[test]
-fn a_machine_that_joins_again_during_its_deletion_gets_no_instances() {
+/// A pool that is deleting its only machine, whose node it has removed. Also returns the machine's name.
+fn discarded() -> (PoolTestCluster, PoolId, String) {
     let (mut test, id) = started(1);
     let (name, first) = (test.first_name(id), test.nodes(id)[0]);
     test.drop_minimum(id);
@@ -83,6 +83,33 @@ fn a_machine_that_joins_again_during_its_deletion_gets_no_instances() {
     test.judge_all(id, Liveness::Down);
     test.apply_step(id, &name, PoolChange::Discard, "");
     assert!(test.cluster.state.node(first).is_none());
+    (test, id, name)
+}
+
+#[test]
+fn a_machine_of_another_pool_is_not_taken_for_one_that_is_being_deleted() {
+    let (mut test, id, name) = discarded();
+    let provider_id = test.pool(id).nodes[&name].provider_id.clone().unwrap();
+    let mut other = node("other-1");
+    other.labels.insert(POOL_LABEL.to_owned(), "other".to_owned());
+    other.labels.insert(PROVIDER_ID_LABEL.to_owned(), provider_id);
+    let other = test.cluster.add_node(other);
+    assert_eq!(test.cluster.state.node(other).unwrap().availability, Availability::Active);
+}
+
+#[test]
+fn the_age_of_a_machine_that_joins_again_is_not_its_start_time() {
+    let (mut test, id, name) = discarded();
+    test.cluster.change_pool(id, |pool| pool.nodes.get_mut(&name).unwrap().unverified = true);
+    test.cluster.pass(Duration::from_hours(24));
+    let (start_ms, second) = (test.pool(id).start_ms, test.cluster.add_node(node(&name)));
+    test.apply_step(id, &name, PoolChange::Join { node: second }, "");
+    assert_eq!((test.phases(id), test.pool(id).start_ms), (vec![PoolPhase::Joined], start_ms));
+}
+
+#[test]
+fn a_machine_that_joins_again_during_its_deletion_gets_no_instances() {
+    let (mut test, id, name) = discarded();
     let second = test.cluster.add_node(node(&name));
     assert_eq!(test.cluster.state.node(second).unwrap().availability, Availability::Paused);
     test.apply_step(id, &name, PoolChange::Join { node: second }, "");

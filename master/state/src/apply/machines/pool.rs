@@ -292,11 +292,12 @@ fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId
     // A node that joins proves that the provider works again, but not if it was requested before the last failure. A
     // late node is the exception, because it is the one that was reported as a failure.
     let is_proof = is_late || pool.retry_at.is_none_or(|at| record.asked_at >= at);
+    let is_first = !again && record.node.is_none();
     (record.phase, record.phase_at, record.node) = (PoolPhase::Joined, now, Some(id));
     // Joining proves nothing, because agents report only the data of the instances that they are assigned.
     record.unverified &= !is_verified;
     // The start time of an adopted machine is unknown.
-    if was_asked && !again {
+    if was_asked && is_first {
         let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         pool.start_ms = Some(pool.start_ms.map_or(took, |known| (known / 4).saturating_mul(3) + took / 4));
     }

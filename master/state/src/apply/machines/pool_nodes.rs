@@ -3,6 +3,7 @@
 use skein_common::{
     NodeId,
     node::{Availability, Liveness, Node, NodeDescription},
+    placement::constraint::POOL_LABEL,
     pool::{PROVIDER_ID_LABEL, Pool, PoolPhase, Retirement},
 };
 
@@ -17,7 +18,12 @@ use crate::{
 /// one, because its deletion would destroy that data.
 pub(in crate::apply) fn initial_availability(state: &ClusterState, node: &NodeDescription) -> Availability {
     let provider_id = node.labels.get(PROVIDER_ID_LABEL).map(String::as_str);
-    let mut records = state.pools().flat_map(|pool| pool.nodes.values());
+    // Two providers can use the same IDs.
+    let own_pool = node.labels.get(POOL_LABEL).filter(|_| state.supports(Capability::RejoinedMachines));
+    let mut records = state.pools().flat_map(|pool| {
+        let is_own = own_pool.is_none_or(|name| *name == pool.spec.name);
+        pool.nodes.values().filter(move |one| is_own || one.name == node.name)
+    });
     let is_temporary = state.supports(Capability::PoolVerification)
         && records.any(|one| {
             let is_abandoned = state.is_abandoned(one) && !one.unverified;
