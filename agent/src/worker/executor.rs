@@ -287,7 +287,7 @@ impl Executor {
     }
 
     async fn perform(&self, action: &EngineAction) -> Result<ActionOutput, RuntimeError> {
-        let ExecutorShared { heavy, pulls, stops, .. } = &*self.shared;
+        let ExecutorShared { heavy, pulls, .. } = &*self.shared;
         let done = match action {
             EngineAction::Pull { image, spares_own } => {
                 let _permit = pulls.acquire().await;
@@ -348,16 +348,7 @@ impl Executor {
                 self.run_post_start(*instance, container).await
             }
             EngineAction::Stop { instance, container, grace } => {
-                let graceful = async {
-                    let _permit = stops.acquire().await;
-                    self.stop(*instance, container, *grace).await
-                };
-                let mut without_grace = self.shared.without_grace.subscribe();
-                tokio::select! {
-                    stopped = graceful => return stopped,
-                    _ = without_grace.wait_for(|all| all.contains(instance)), if !grace.is_zero() => {}
-                }
-                with_timeout(STEP_LIMIT, self.runtime.stop(container, Duration::ZERO)).await
+                return self.stop_or_kill(*instance, container, *grace).await;
             }
             EngineAction::Remove { instance, container } => {
                 self.archive_and_remove(*instance, container).await
@@ -366,12 +357,29 @@ impl Executor {
         done.map(|()| ActionOutput::Done)
     }
 
+    /// Kills the container as soon as its grace period becomes zero.
+    async fn stop_or_kill(
+        &self,
+        instance: InstanceId,
+        container: &str,
+        grace: Duration,
+    ) -> Result<ActionOutput, RuntimeError> {
+        let mut without_grace = self.shared.without_grace.subscribe();
+        tokio::select! {
+            stopped = self.stop(instance, container, grace) => return stopped,
+            _ = without_grace.wait_for(|all| all.contains(&instance)), if !grace.is_zero() => {}
+        }
+        with_timeout(STEP_LIMIT, self.runtime.stop(container, Duration::ZERO)).await?;
+        Ok(ActionOutput::Done)
+    }
+
     async fn stop(
         &self,
         instance: InstanceId,
         container: &str,
         grace: Duration,
     ) -> Result<ActionOutput, RuntimeError> {
+        let _permit = self.shared.stops.acquire().await;
         let ports = with_timeout(PORTS_LIMIT, self.runtime.ports(container)).await.ok().flatten();
         let hooks = self.options_of(instance).pre_stop;
         if let Err(error) =
