@@ -285,11 +285,11 @@ impl<'a> GoalTracker<'a> {
                     let service = found(app.api.service(id).await)?.filter(|service| !service.deleting);
                     let service = service
                         .ok_or_else(|| Failure::Failed(format!("{name} has been removed by someone else")))?;
-                    match of_running(name, *generation, &service) {
-                        _ if *until_started && has_started(&service, &self.of_service(id)) => {
-                            GoalStatus::new(format!("{name} started"), true)
-                        }
-                        standing => standing,
+                    let standing = of_running(name, *generation, &service);
+                    if *until_started && self.is_started(app, &service, &standing).await? {
+                        GoalStatus::new(format!("{name} started"), true)
+                    } else {
+                        standing
                     }
                 }
                 WaitGoal::Removed { id, name } => {
@@ -316,6 +316,15 @@ impl<'a> GoalTracker<'a> {
             standings.push(standing);
         }
         Ok(standings)
+    }
+
+    async fn is_started(&self, app: &App, service: &Service, standing: &GoalStatus) -> Result<bool, Failure> {
+        if standing.stuck.is_none() {
+            return Ok(has_started(service, &self.of_service(&service.id)));
+        }
+        // A failure ends the wait, and the watch may not yet have delivered the start that preceded it.
+        let current = app.api.instances(&service.id, "").await?;
+        Ok(has_started(service, &Vec::from_iter(&current)))
     }
 
     /// Returns node-level problems of healthy instances, such as a published port that another process uses.

@@ -72,17 +72,19 @@ async fn skein_with(
     line: &str,
     interrupt: impl Future<Output = ()>,
 ) -> CliOutput {
-    let process = Command::new(env!("CARGO_BIN_EXE_skein"))
-        .args(["--master", &masters.join(",")])
-        .args(line.split_whitespace())
-        .env_clear()
-        .envs(environment)
-        .current_dir(folder)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("a program");
+    output_of(command(folder, masters, line).envs(environment), interrupt).await
+}
+
+fn command(folder: &Path, masters: &[&str], line: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_skein"));
+    command.args(["--master", &masters.join(",")]).args(line.split_whitespace());
+    command.env_clear().current_dir(folder);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+async fn output_of(command: &mut Command, interrupt: impl Future<Output = ()>) -> CliOutput {
+    let process = command.spawn().expect("a program");
     let pid = Pid::from_child(&process);
     let mut ended = tokio::task::spawn_blocking(move || process.wait_with_output());
     let ended = tokio::select! {

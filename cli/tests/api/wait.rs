@@ -2,15 +2,15 @@
 //!
 //! See `compose/deployments.rs` in `tests/tests/integration` for deployments to current masters.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, os::unix::process::CommandExt as _, time::Duration};
 
 use skein_proto::v1::{self, Phase};
 use tonic::{Code, Status};
 
 use super::{
-    add_service,
+    add_service, command,
     fake::{changed, serve, snapshot, status, synced},
-    instance, service, skein, skein_in, world,
+    instance, output_of, service, skein, skein_in, world,
 };
 
 #[tokio::test]
@@ -106,6 +106,31 @@ async fn watch_restarts_after_compaction() {
     let ended = skein(&[&a], "service scale web=1").await;
     assert_eq!(ended.code, 0, "{}", ended.err);
     assert_eq!(world.lock().unwrap().keys("watch_instances"), ["0", "5", "0"]);
+}
+
+#[tokio::test]
+async fn a_start_is_not_judged_by_a_watch_that_lags_behind_the_service() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("compose.yaml"), "name: shop\nservices: { web: { image: x } }\n")
+        .unwrap();
+    for (phase, exit_code, expected) in [(Phase::Failed, Some(7), 0), (Phase::Rejected, None, 1)] {
+        let world = world();
+        let readiness = v1::Readiness { state: v1::ReadinessState::Failed.into(), ..Default::default() };
+        let status = v1::ServiceStatus { desired: 1, readiness: Some(readiness), ..Default::default() };
+        add_service(&world, v1::Service { status: Some(status), ..service("shop_web", 1) });
+        let a = serve("a", &world).await;
+        {
+            let mut current = instance("shop_web", 1, phase);
+            current.observed.as_mut().unwrap().exit_code = exit_code;
+            let outdated = instance("shop_web", 1, Phase::Assigned);
+            let mut world = world.lock().unwrap();
+            world.instances = vec![current];
+            world.instance_watches = VecDeque::from([vec![Ok(snapshot(outdated)), Ok(synced(1))]]);
+        }
+        let mut restart = command(folder.path(), &[&a], "restart");
+        let ended = output_of(restart.arg0("docker-compose"), std::future::pending()).await;
+        assert_eq!(ended.code, expected, "{phase:?}: {}", ended.err);
+    }
 }
 
 #[tokio::test]
