@@ -7,6 +7,7 @@ pub mod field_mask;
 pub mod forward_to_leader;
 pub mod read;
 pub(super) mod reserved;
+pub(super) mod reset_fields;
 mod storage;
 pub(super) mod update;
 pub mod write;

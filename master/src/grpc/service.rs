@@ -22,9 +22,8 @@ use self::service_watch::{ServiceTopic, has_labels};
 use super::{
     Api, RpcResult,
     request::{
-        decode,
-        field_mask::reset_fields,
-        read, reserved,
+        decode, read, reserved,
+        reset_fields::reset_fields,
         update::check_rules_are_kept,
         write::{MAX_TURNS, WriteOptions, WriteResult},
     },
@@ -101,14 +100,15 @@ impl ServiceService for Api {
         // A caller with an etag has read the spec, and one with the mask "*" intends to replace it.
         let is_blind =
             request.etag.is_empty() && request.update_mask.as_ref().is_none_or(|mask| mask.paths.is_empty());
-        let given = request.spec.as_ref().filter(|_| is_blind).cloned().map(Box::new);
+        let given = request.spec.as_ref().filter(|_| is_blind).map(prost::Message::encode_to_vec);
         let (reference, change, expected, write) =
             decode::update_service(request).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
-        let before = read::snapshot(&self.store).service(id).map(|service| service.spec.clone());
+        let before = read::snapshot(&self.store).service(id).cloned();
         let (spec, written) = self.change_service(id, change, expected, &write).await?;
         let mut warnings = write_warnings(&self.store, &written, &spec);
-        warnings.extend(given.zip(before).and_then(|(given, before)| reset_warning(&given, &before, &spec)));
+        warnings
+            .extend(given.zip(before).and_then(|(given, before)| reset_warning(&given, &before.spec, &spec)));
         Ok(Response::new(v1::UpdateServiceResponse { service: Some(shown(&written)?), warnings }))
     }
 
@@ -395,7 +395,7 @@ fn keep_availability(present: &ServiceSpec, given: &mut v1::ServiceSpec) {
     }
 }
 
-fn reset_warning(given: &v1::ServiceSpec, before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {
+fn reset_warning(given: &[u8], before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {
     let [before, after] = [before, after].map(v1::ServiceSpec::from);
     let reset = reset_fields("skein.v1.ServiceSpec", given, &before, &after).join(", ");
     (!reset.is_empty())

@@ -14,7 +14,7 @@ use prost_reflect::{
 use serde_json::Value as Json;
 use skein_proto::FILE_DESCRIPTOR_SET;
 
-static POOL: LazyLock<DescriptorPool> =
+pub(super) static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap_or_default());
 
 /// The fields selected by an update mask, with the values that the caller supplied.
@@ -72,33 +72,6 @@ impl MaskedFields {
     }
 }
 
-/// The paths of the fields that a complete update resets because `given` omits them. `name` is the message type.
-#[must_use]
-pub fn reset_fields<M: Message>(name: &str, given: &M, before: &M, after: &M) -> Vec<String> {
-    let dynamic = |message: &M| {
-        DynamicMessage::decode(POOL.get_message_by_name(name)?, message.encode_to_vec().as_slice()).ok()
-    };
-    match [given, before, after].map(dynamic) {
-        [Some(given), Some(before), Some(after)] => reset_paths(&given, &before, &after),
-        _ => Vec::new(),
-    }
-}
-
-fn reset_paths(given: &DynamicMessage, before: &DynamicMessage, after: &DynamicMessage) -> Vec<String> {
-    let mut paths = Vec::new();
-    for (field, old) in before.fields() {
-        let (sent, new) = (given.get_field(&field), after.get_field(&field));
-        if !given.has_field(&field) && *old != *new {
-            paths.push(field.name().to_owned());
-        } else if let (Some(sent), Some(old), Some(new)) =
-            (sent.as_message(), old.as_message(), new.as_message())
-        {
-            paths.extend(reset_paths(sent, old, new).iter().map(|path| format!("{}.{path}", field.name())));
-        }
-    }
-    paths
-}
-
 /// Checks that a path leads to a field.
 fn find(message: &MessageDescriptor, path: &str) -> Result<(), String> {
     let (name, rest) = path.split_once('.').map_or((path, None), |(name, rest)| (name, Some(rest)));
@@ -112,7 +85,7 @@ fn find(message: &MessageDescriptor, path: &str) -> Result<(), String> {
 }
 
 /// The message type of a field; `None` for repeated, map and scalar fields.
-fn child(field: &FieldDescriptor) -> Option<MessageDescriptor> {
+pub(super) fn child(field: &FieldDescriptor) -> Option<MessageDescriptor> {
     match field.kind() {
         Kind::Message(message) if !field.is_list() && !field.is_map() => Some(message),
         _ => None,
