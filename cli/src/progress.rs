@@ -22,7 +22,7 @@ use skein_output::{
 use skein_proto::v1::{Instance, JobPhase, Service};
 use tokio::time::{Instant, sleep_until};
 
-use self::convergence::{GoalStatus, has_started, of_drained, of_removed, of_running};
+use self::convergence::{GoalStatus, of_drained, of_removed, of_running, of_started};
 use crate::{
     app::App,
     failure::{Failure, UnmetGoal, UnmetGoalReason},
@@ -285,11 +285,10 @@ impl<'a> GoalTracker<'a> {
                     let service = found(app.api.service(id).await)?.filter(|service| !service.deleting);
                     let service = service
                         .ok_or_else(|| Failure::Failed(format!("{name} has been removed by someone else")))?;
-                    let standing = of_running(name, *generation, &service);
-                    if *until_started && self.is_started(app, &service, &standing).await? {
-                        GoalStatus::new(format!("{name} started"), true)
-                    } else {
-                        standing
+                    match until_started {
+                        // The watch may lag behind the service, and lack the start that preceded a failure.
+                        true => of_started(name, *generation, &service, &app.api.instances(id, "").await?),
+                        false => of_running(name, *generation, &service),
                     }
                 }
                 WaitGoal::Removed { id, name } => {
@@ -316,15 +315,6 @@ impl<'a> GoalTracker<'a> {
             standings.push(standing);
         }
         Ok(standings)
-    }
-
-    async fn is_started(&self, app: &App, service: &Service, standing: &GoalStatus) -> Result<bool, Failure> {
-        if standing.stuck.is_none() {
-            return Ok(has_started(service, &self.of_service(&service.id)));
-        }
-        // A failure ends the wait, and the watch may not yet have delivered the start that preceded it.
-        let current = app.api.instances(&service.id, "").await?;
-        Ok(has_started(service, &Vec::from_iter(&current)))
     }
 
     /// Returns node-level problems of healthy instances, such as a published port that another process uses.

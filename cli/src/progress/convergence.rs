@@ -135,22 +135,38 @@ pub fn is_current(service: &Service, one: &Instance) -> bool {
         || (is_updated && matches!(phase(one), Phase::Running | Phase::Ready))
 }
 
-/// Whether each replica has started its process, which may since have exited or failed its health check.
-pub fn has_started(service: &Service, instances: &[&Instance]) -> bool {
-    // The agent stops a container whose hook fails, so only the usual wait tells whether its start has succeeded.
-    let has_hooks = spec_of(service).is_some_and(|spec| !spec.container.options().post_start.is_empty());
-    let has_begun = |one: &Instance| {
-        let Some(observed) = one.observed.as_ref().filter(|_| is_current(service, one)) else { return false };
-        let has_exited = observed.exit_code.is_some() && phase(one) != Phase::Rejected;
-        (!has_hooks && (has_exited || is_ready(one)))
-            || observed.process.is_some_and(|process| process.is_checked)
-    };
-    if service.job.is_some() {
-        return instances.iter().any(|one| has_begun(one));
+/// Like [`of_running`], where it is enough that each replica has started its process, which may since have exited or
+/// failed its health check.
+pub fn of_started(name: &str, generation: u64, service: &Service, instances: &[Instance]) -> GoalStatus {
+    let mut status = of_running(name, generation, service);
+    if service.generation != generation && matches!(&*readiness(service).reason, "RollingBack" | "RolledBack")
+    {
+        return status;
     }
     let wanted: Vec<_> = instances.iter().filter(|one| is_wanted(one) && !one.lost).collect();
+    let open: Vec<_> = wanted.iter().filter(|one| !has_begun(service, one)).collect();
     let desired = service.status.as_ref().map_or(0, |status| status.desired);
-    desired > 0 && u32::try_from(wanted.len()) == Ok(desired) && wanted.iter().all(|one| has_begun(one))
+    let has_started = match service.job {
+        Some(_) => instances.iter().any(|one| has_begun(service, one)),
+        None => desired > 0 && u32::try_from(wanted.len()) == Ok(desired) && open.is_empty(),
+    };
+    if has_started {
+        return GoalStatus::new(format!("{name} started"), true);
+    }
+    // One replica may exit while another is still starting.
+    if !open.is_empty() && open.iter().all(|one| is_current(service, one) && !has_terminated(one)) {
+        status.stuck.take_if(|stuck| stuck.obstacle == UnmetGoalReason::InstancesFailed);
+    }
+    status
+}
+
+fn has_begun(service: &Service, one: &Instance) -> bool {
+    // The agent stops a container whose hook fails, so only the usual wait tells whether its start has succeeded.
+    let has_hooks = spec_of(service).is_some_and(|spec| !spec.container.options().post_start.is_empty());
+    let Some(observed) = one.observed.as_ref().filter(|_| is_current(service, one)) else { return false };
+    let has_exited = observed.exit_code.is_some() && phase(one) != Phase::Rejected;
+    (!has_hooks && (has_exited || is_ready(one)))
+        || observed.process.is_some_and(|process| process.is_checked)
 }
 
 /// Returns the progress of a service that is being removed.
@@ -233,6 +249,35 @@ mod tests {
             let waiting = if found.reached { "reached" } else { "waits" };
             assert_eq!(found.stuck.map_or(waiting, |stuck| stuck.obstacle.name()), expected, "{reason}");
         }
+    }
+
+    /// The outcome of a start of generation 2, for a service whose failure has this reason.
+    fn start(reason: &str, generation: u64, phases: [Phase; 2]) -> &'static str {
+        let (state, reason) = (ReadinessState::Failed.into(), reason.to_owned());
+        let readiness = Some(Readiness { state, reason, ..Default::default() });
+        let status = Some(ServiceStatus { readiness, desired: 2, ..Default::default() });
+        let instances = phases.map(|phase| {
+            let mut one = Instance { generation, ..instance(Desired::Run, phase) };
+            one.observed.as_mut().unwrap().exit_code = (phase == Phase::Failed).then_some(7);
+            one
+        });
+        let found = of_started("web", 2, &Service { generation, status, ..Default::default() }, &instances);
+        found.stuck.map_or(if found.reached { "reached" } else { "waits" }, |stuck| stuck.obstacle.name())
+    }
+
+    #[test]
+    fn the_exit_of_one_replica_does_not_fail_the_start_of_another() {
+        let with = |second| start("RestartsExhausted", 2, [Phase::Failed, second]);
+        assert_eq!(
+            [Phase::Starting, Phase::Failed, Phase::Rejected].map(with),
+            ["waits", "reached", "instances-failed"]
+        );
+    }
+
+    #[test]
+    fn the_containers_of_a_rollback_are_no_successful_start() {
+        assert_eq!(start("RolledBack", 3, [Phase::Failed; 2]), "rolled-back");
+        assert_eq!(start("RolledBack", 2, [Phase::Failed; 2]), "reached", "an earlier rollback");
     }
 
     #[test]

@@ -108,6 +108,7 @@ mod tests {
     fn an_omitted_field_that_keeps_its_value_is_not_reset_although_its_encoding_differs() {
         let [before, after] =
             [Some(0), None].map(|replicas| v1::ServiceSpec { mode: replicated(replicas), ..complete() });
+        // The two environments also have different orders.
         let given = v1::ServiceSpec { mode: replicated(None), ..Default::default() };
         assert_eq!(reset(&given, &before, &after), [""; 0]);
     }
