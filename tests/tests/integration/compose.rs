@@ -334,7 +334,10 @@ async fn services_of_another_file_are_neither_stopped_nor_removed() -> Result<()
 async fn an_exit_aborts_even_if_the_container_would_restart() -> Result<()> {
     let shop = Shop::up("db: { image: 'a:1' }").await?;
     shop.write("db: { image: 'a:1' }, tests: { image: 'a:1', restart: always }")?;
-    shop.cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_secs(1), 7)));
+    // The command sees the exit during the next start, so its stop ends that container with another code.
+    let second = Duration::from_secs(1);
+    let engine = shop.cluster.engine("n1")?;
+    engine.set_faults(|faults| (faults.latency.start, faults.exit_after) = (second, Some((second, 7))));
     shop.fails("compose up --exit-code-from tests tests", "exited with code 7").await?;
     shop.cluster.stop().await
 }

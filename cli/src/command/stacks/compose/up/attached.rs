@@ -3,7 +3,7 @@
 //! Invariant: the log of a container that has exited is shown to its end before the command returns.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeSet,
     time::{Duration, SystemTime},
 };
@@ -59,6 +59,8 @@ pub struct AttachedUp<'a> {
     /// The exits from before the deployment.
     earlier: BTreeSet<ExitId>,
     reported: RefCell<BTreeSet<ExitId>>,
+    /// The exit that has stopped all services. The masters forget it if the container restarts before that stop.
+    aborted_at: Cell<Option<Instance>>,
 }
 
 impl<'a> AttachedUp<'a> {
@@ -70,7 +72,8 @@ impl<'a> AttachedUp<'a> {
         keys: &'a [String],
         deployed: &[Service],
     ) -> Result<Self, Failure> {
-        let this = Self { app, project, args, keys, earlier: BTreeSet::new(), reported: RefCell::default() };
+        let (earlier, reported, aborted_at) = Default::default();
+        let this = Self { app, project, args, keys, earlier, reported, aborted_at };
         let earlier = this.exits(deployed).await?.iter().map(exit_id).collect();
         Ok(Self { earlier, ..this })
     }
@@ -173,6 +176,9 @@ impl<'a> AttachedUp<'a> {
             Ok((result, exits))
         };
         let ((result, exits), ()) = tokio::try_join!(Box::pin(ended), Box::pin(logs))?;
+        let is_same = |a: &Instance, b: &Instance| a.id == b.id && ps::exit_code(a) == ps::exit_code(b);
+        let forgotten = self.aborted_at.take().filter(|first| !exits.iter().any(|one| is_same(one, first)));
+        self.report(forgotten.as_slice());
         self.report(&exits);
         result
     }
@@ -248,6 +254,7 @@ impl<'a> AttachedUp<'a> {
 
     /// The decisive container may still be running, so its code is known only after the stop.
     async fn abort(&self, first: &Instance) -> Result<(), Failure> {
+        self.aborted_at.set(Some(first.clone()));
         Box::pin(lifecycle::stop(self.app, self.project, self.keys, self.args.timeout)).await?;
         let code = if self.args.attached.exit_code_from.is_none() || self.is_decisive(first) {
             ps::exit_code(first)
