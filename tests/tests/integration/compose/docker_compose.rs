@@ -129,7 +129,9 @@ async fn a_signal_stops_the_listed_services() -> Result<()> {
     ];
     let docker = std::thread::spawn(move || listener.accept().map(drop));
     assert_eq!(shop.docker_output("compose up", &variables).await?.status.code(), Some(130));
-    ensure!(docker.is_finished() && engine.running() == 0);
+    ensure!(engine.running() == 0);
+    wait::until("the plugin has connected", LIMIT, async || wait::expect(docker.is_finished(), String::new))
+        .await?;
     shop.cluster.stop().await
 }
 
@@ -158,6 +160,7 @@ async fn a_run_is_a_container_that_stays_until_orphans_are_removed() -> Result<(
     fs::write(shop.directory.path().join(".env"), "COMPOSE_PROJECT_NAME=shop\nCOMPOSE_REMOVE_ORPHANS=1")?;
     shop.succeeds("compose up -d").await?;
     assert_eq!(engine.containers().len(), 3);
+    engine.set_faults(|faults| faults.latency.remove = Duration::from_secs(1));
     shop.docker("up -d").await?;
     assert_eq!(engine.containers().len(), 1);
 

@@ -25,6 +25,8 @@ use crate::{
 
 const POLL: Duration = Duration::from_millis(300);
 const LOG_LINES: u32 = 20;
+/// How long `up` waits for the removal of orphans. One may serve its port until a successor is ready, which can be never.
+const ORPHAN_LIMIT: Duration = Duration::from_secs(30);
 
 /// Waits as `options` say, but fails as soon as a container shows that this is in vain.
 pub async fn wait(
@@ -38,6 +40,8 @@ pub async fn wait(
             return apply::wait(app, stack, started, options).await;
         }
         let mut own = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        let removed = |one: &Service| WaitGoal::Removed { id: one.id.clone(), name: name(one).to_owned() };
+        let orphans = own.iter().filter(|one| one.deleting).map(removed).collect();
         own.retain(|one| stack.services.iter().any(|listed| listed.spec.name == name(one)));
         // As for the masters, a service that has lost its node must not block the deployment of others.
         let is_stranded = |one: &mut Service| {
@@ -53,6 +57,10 @@ pub async fn wait(
             app.terminal.print_stderr(&format!("warning: not waiting for {}: {cause}", name(&one)));
         }
         progress::wait(app, goals(app, &own, &options.wait), &options.wait).await?;
+        let limited = WaitArgs { wait_timeout: ORPHAN_LIMIT.min(options.wait.wait_timeout), ..options.wait };
+        if let Err(failure) = progress::wait(app, orphans, &limited).await {
+            app.terminal.print_stderr(&format!("warning: {failure}"));
+        }
         apply::check_result(app, stack, options).await
     };
     tokio::select! {
