@@ -56,29 +56,29 @@ async fn skein(masters: &[&str], line: &str) -> CliOutput {
 }
 
 async fn skein_in(
-    folder: &Path,
+    directory: &Path,
     masters: &[&str],
     line: &str,
     interrupt: impl Future<Output = ()>,
 ) -> CliOutput {
-    skein_with(BTreeMap::new(), folder, masters, line, interrupt).await
+    skein_with(BTreeMap::new(), directory, masters, line, interrupt).await
 }
 
 /// Runs `skein` with only these environment variables, and sends Ctrl-C when `interrupt` completes.
 async fn skein_with(
     environment: BTreeMap<String, String>,
-    folder: &Path,
+    directory: &Path,
     masters: &[&str],
     line: &str,
     interrupt: impl Future<Output = ()>,
 ) -> CliOutput {
-    output_of(command(folder, masters, line).envs(environment), interrupt).await
+    output_of(command(directory, masters, line).envs(environment), interrupt).await
 }
 
-fn command(folder: &Path, masters: &[&str], line: &str) -> Command {
+fn command(directory: &Path, masters: &[&str], line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_skein"));
     command.args(["--master", &masters.join(",")]).args(line.split_whitespace());
-    command.env_clear().current_dir(folder);
+    command.env_clear().current_dir(directory);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }

@@ -144,23 +144,23 @@ pub fn of_started(name: &str, generation: u64, service: &Service, instances: &[I
         return status;
     }
     let wanted: Vec<_> = instances.iter().filter(|one| is_wanted(one) && !one.lost).collect();
-    let open: Vec<_> = wanted.iter().filter(|one| !has_begun(service, one)).collect();
+    let unstarted: Vec<_> = wanted.iter().filter(|one| !has_process_started(service, one)).collect();
     let desired = service.status.as_ref().map_or(0, |status| status.desired);
     let has_started = match service.job {
-        Some(_) => instances.iter().any(|one| has_begun(service, one)),
-        None => desired > 0 && u32::try_from(wanted.len()) == Ok(desired) && open.is_empty(),
+        Some(_) => instances.iter().any(|one| has_process_started(service, one)),
+        None => desired > 0 && u32::try_from(wanted.len()) == Ok(desired) && unstarted.is_empty(),
     };
     if has_started {
         return GoalStatus::new(format!("{name} started"), true);
     }
     // One replica may exit while another is still starting.
-    if !open.is_empty() && open.iter().all(|one| is_current(service, one) && !has_terminated(one)) {
+    if !unstarted.is_empty() && unstarted.iter().all(|one| is_current(service, one) && !has_terminated(one)) {
         status.stuck.take_if(|stuck| stuck.obstacle == UnmetGoalReason::InstancesFailed);
     }
     status
 }
 
-fn has_begun(service: &Service, one: &Instance) -> bool {
+fn has_process_started(service: &Service, one: &Instance) -> bool {
     // The agent stops a container whose hook fails, so only the usual wait tells whether its start has succeeded.
     let has_hooks = spec_of(service).is_some_and(|spec| !spec.container.options().post_start.is_empty());
     let Some(observed) = one.observed.as_ref().filter(|_| is_current(service, one)) else { return false };

@@ -110,8 +110,8 @@ async fn watch_restarts_after_compaction() {
 
 #[tokio::test]
 async fn a_start_is_not_judged_by_a_watch_that_lags_behind_the_service() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("compose.yaml"), "name: shop\nservices: { web: { image: x } }\n")
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("compose.yaml"), "name: shop\nservices: { web: { image: x } }\n")
         .unwrap();
     for (phase, exit_code, expected) in [(Phase::Failed, Some(7), 0), (Phase::Rejected, None, 1)] {
         let world = world();
@@ -127,7 +127,7 @@ async fn a_start_is_not_judged_by_a_watch_that_lags_behind_the_service() {
             world.instances = vec![current];
             world.instance_watches = VecDeque::from([vec![Ok(snapshot(outdated)), Ok(synced(1))]]);
         }
-        let mut restart = command(folder.path(), &[&a], "restart");
+        let mut restart = command(directory.path(), &[&a], "restart");
         let ended = output_of(restart.arg0("docker-compose"), std::future::pending()).await;
         assert_eq!(ended.code, expected, "{phase:?}: {}", ended.err);
     }
@@ -158,11 +158,11 @@ async fn an_old_master_is_pruned_only_with_the_flag() {
     add_service(&world, service("shop_web", 1));
     add_service(&world, service("other_web", 1));
     let a = serve("a", &world).await;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let text = "name: shop\nservices:\n  web:\n    image: nginx\n    deploy: {replicas: 0}\n  new:\n    image: \
                 nginx\n    deploy: {replicas: 0}\n";
-    std::fs::write(folder.path().join("compose.yaml"), text).unwrap();
-    let run = async |line: &str| skein_in(folder.path(), &[&a], line, std::future::pending()).await;
+    std::fs::write(directory.path().join("compose.yaml"), text).unwrap();
+    let run = async |line: &str| skein_in(directory.path(), &[&a], line, std::future::pending()).await;
     let ended = run("apply -f compose.yaml --prune --dry-run").await;
     assert_eq!(
         ended.out,
@@ -209,11 +209,11 @@ async fn update_applies_to_the_latest_spec() {
 async fn dependencies_are_sent_to_the_masters() {
     let world = world();
     let a = serve("a", &world).await;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let text = "name: shop\nservices:\n  web: { image: x, depends_on: { db: { condition: service_healthy } } }\n  db: { \
                 image: x, deploy: { replicas: 1 } }\n";
-    std::fs::write(folder.path().join("compose.yaml"), text).unwrap();
-    let run = async |line: &str| skein_in(folder.path(), &[&a], line, std::future::pending()).await;
+    std::fs::write(directory.path().join("compose.yaml"), text).unwrap();
+    let run = async |line: &str| skein_in(directory.path(), &[&a], line, std::future::pending()).await;
     let ended = run("apply -f compose.yaml --wait-timeout 2s").await;
     assert_eq!((ended.code, ended.out.as_str()), (2, "shop_db created\nshop_web created\n"), "{}", ended.err);
     assert!(ended.err.contains("timed out: shop_db 0/1 ready"), "{}", ended.err);

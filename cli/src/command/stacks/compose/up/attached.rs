@@ -60,7 +60,7 @@ pub struct AttachedUp<'a> {
     earlier: BTreeSet<ExitId>,
     reported: RefCell<BTreeSet<ExitId>>,
     /// The exit that has stopped all services. The masters forget it if the container restarts before that stop.
-    aborted_at: Cell<Option<Instance>>,
+    aborting_exit: Cell<Option<Instance>>,
 }
 
 impl<'a> AttachedUp<'a> {
@@ -72,8 +72,8 @@ impl<'a> AttachedUp<'a> {
         keys: &'a [String],
         deployed: &[Service],
     ) -> Result<Self, Failure> {
-        let (earlier, reported, aborted_at) = Default::default();
-        let this = Self { app, project, args, keys, earlier, reported, aborted_at };
+        let (earlier, reported, aborting_exit) = Default::default();
+        let this = Self { app, project, args, keys, earlier, reported, aborting_exit };
         let earlier = this.exits(deployed).await?.iter().map(exit_id).collect();
         Ok(Self { earlier, ..this })
     }
@@ -177,7 +177,8 @@ impl<'a> AttachedUp<'a> {
         };
         let ((result, exits), ()) = tokio::try_join!(Box::pin(ended), Box::pin(logs))?;
         let is_same = |a: &Instance, b: &Instance| a.id == b.id && ps::exit_code(a) == ps::exit_code(b);
-        let forgotten = self.aborted_at.take().filter(|first| !exits.iter().any(|one| is_same(one, first)));
+        let forgotten =
+            self.aborting_exit.take().filter(|first| !exits.iter().any(|one| is_same(one, first)));
         self.report(forgotten.as_slice());
         self.report(&exits);
         result
@@ -254,7 +255,7 @@ impl<'a> AttachedUp<'a> {
 
     /// The decisive container may still be running, so its code is known only after the stop.
     async fn abort(&self, first: &Instance) -> Result<(), Failure> {
-        self.aborted_at.set(Some(first.clone()));
+        self.aborting_exit.set(Some(first.clone()));
         Box::pin(lifecycle::stop(self.app, self.project, self.keys, self.args.timeout)).await?;
         let code = if self.args.attached.exit_code_from.is_none() || self.is_decisive(first) {
             ps::exit_code(first)
