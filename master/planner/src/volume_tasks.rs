@@ -21,6 +21,7 @@ pub mod restore_request;
 mod schedule;
 #[cfg(test)]
 mod simulation;
+mod stopping;
 #[cfg(test)]
 mod tests;
 
@@ -197,14 +198,8 @@ impl VolumePlanner {
         }
         match (task.step, &task.work) {
             (TaskStep::Queued, _) => self.start(task),
-            (TaskStep::Stopping, _)
-                if !self
-                    .held_by(task)
-                    .into_iter()
-                    .chain(self.replicas_of(task))
-                    .all(|one| self.has_stopped(one)) =>
-            {
-                None
+            (TaskStep::Stopping, _) if self.running_users(task).next().is_some() => {
+                self.stalled_stop(task).map(|problem| self.fail(task, &problem))
             }
             (TaskStep::Stopping, VolumeWork::Restore(restore)) => {
                 Some(self.continue_restore(task, restore, &[]))
@@ -416,12 +411,7 @@ impl VolumePlanner {
     fn limit(&self, task: &VolumeTask, step: TaskStep) -> Duration {
         match step {
             TaskStep::Opening => Duration::from_mins(5),
-            TaskStep::Stopping => {
-                let services =
-                    self.replicas_of(task).into_iter().filter_map(|(id, _)| self.state.service(id));
-                let grace = services.map(|service| service.spec.container.stop_grace).max();
-                grace.unwrap_or_default() + Duration::from_mins(2)
-            }
+            TaskStep::Stopping => self.stop_limit(task),
             TaskStep::Saving => {
                 let timeout = task.work.replica().and_then(|(id, _)| self.policy(id)?.timeout);
                 timeout.unwrap_or(BackupPolicy::MAX_TIMEOUT)
@@ -441,15 +431,6 @@ impl VolumePlanner {
 
     fn is_ready(&self, (service, slot): ReplicaKey) -> bool {
         self.state.instances_in(service, slot).any(|one| one.is_live() && one.is_ready())
-    }
-
-    /// An instance that was lost counts again once its node is back, until its agent has removed it.
-    fn has_stopped(&self, (service, slot): ReplicaKey) -> bool {
-        let is_up = |node| self.state.node(node).is_some_and(|node| node.liveness != Liveness::Down);
-        !self
-            .state
-            .instances_in(service, slot)
-            .any(|one| one.occupies().is_some_and(|node| !one.lost || is_up(node)))
     }
 }
 

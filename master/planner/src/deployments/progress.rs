@@ -402,13 +402,9 @@ fn overdue_stop(
     unwanted.filter(|one| one.occupies().is_some() && !state.is_out_of_reach(one)).find_map(|one| {
         let (name, node) = (state.instance_name(one), state.node_name(one.node?));
         if now.since(deployment.created_at) >= STOP_RETRIED_WITHIN
-            && one.observed.is_stalled()
-            && one.observed.progress.phase == InstancePhase::Stopping
+            && let Some(problem) = state.stalled_stop(one)
         {
-            return Some(format!(
-                "{name} cannot be stopped: {}; check Docker on {node}",
-                one.observed.message
-            ));
+            return Some(problem);
         }
         let mut steps = one.history.iter().filter(|step| step.desired > DesiredState::Run);
         let since = steps.find(|step| step.progress.phase == InstancePhase::Stopping)?.at;

@@ -71,7 +71,8 @@ impl VolumePlanner {
         let work =
             VolumeWork::Restore(RestoreWork { service, slot, backup, volumes, path: String::new(), lost });
         let task = VolumeTask { step: TaskStep::Stopping, ..self.new_task(id, work, node) };
-        let may_have_written = has_data && self.held_by(&task).into_iter().all(|one| self.has_stopped(one));
+        let may_have_written =
+            has_data && self.held_by(&task).into_iter().all(|one| self.running_in(one).next().is_none());
         let step = if may_have_written { TaskStep::Writing } else { TaskStep::Stopping };
         let (attempts, deadline) = (u32::from(may_have_written), self.now + self.limit(&task, step));
         Some(self.put(VolumeTask { step, attempts, deadline, ..task }, Vec::new()))

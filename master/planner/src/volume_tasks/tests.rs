@@ -5,6 +5,7 @@ mod implicit_policy;
 mod lost_nodes;
 mod moves;
 mod origins;
+mod stopping;
 mod uncovered_data;
 
 use skein_common::{

@@ -8,7 +8,7 @@ use skein_common::{
     ClusterId, ConfigId, InstanceId, NodeId, PoolId, Resources, Revision, ServiceId, Timestamp,
     config::Config,
     event::Event,
-    instance::{DesiredState, Instance, Slot},
+    instance::{DesiredState, Instance, InstancePhase, Slot},
     monitoring::SamplingSettings,
     node::{Liveness, Node},
     placeholder::PlaceholderValues,
@@ -266,6 +266,16 @@ impl ClusterState {
     pub fn is_out_of_reach(&self, instance: &Instance) -> bool {
         let node = instance.node.and_then(|node| self.node(node));
         instance.lost || node.is_some_and(|node| node.liveness == Liveness::Down)
+    }
+
+    /// Describes the problem, if the instance's agent reports that the engine does not stop its container.
+    #[must_use]
+    pub fn stalled_stop(&self, instance: &Instance) -> Option<String> {
+        let observed = &instance.observed;
+        let is_stalled = observed.is_stalled() && observed.progress.phase == InstancePhase::Stopping;
+        let node = self.node_name(instance.node.filter(|_| is_stalled)?);
+        let name = self.instance_name(instance);
+        Some(format!("{name} cannot be stopped: {}; check Docker on {node}", observed.message))
     }
 
     pub fn instances(&self) -> impl Iterator<Item = &Arc<Instance>> {
