@@ -1,7 +1,7 @@
 //! Decides how long a task waits for the users of its volumes to stop.
 //!
-//! Invariant: the wait ends before its deadline only if an agent reports a stalled stop, and another replica is down
-//! because of the task.
+//! Invariant: the wait ends before its deadline only if an agent reports a stalled stop, and another replica of the
+//! services that use the volumes is pending.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,14 +35,14 @@ impl VolumePlanner {
             .filter(move |one| one.occupies().is_some_and(|node| !one.lost || is_up(node)))
     }
 
-    /// Why the task should stop waiting. If that would let no replica start, the engine gets until the deadline.
+    /// Why the task should stop waiting. If no other replica waits, the engine gets until the deadline.
     pub(super) fn stalled_stop(&self, task: &VolumeTask) -> Option<String> {
         let problem = self.running_users(task).find_map(|user| self.state.stalled_stop(user))?;
         let was_retried = task.deadline + RETRIED_WITHIN <= self.now + PATIENCE;
         (was_retried && self.keeps_replica_down(task)).then_some(problem)
     }
 
-    /// Whether a stopped or new replica that uses the volumes has no predecessor to wait for.
+    /// Whether a service that uses the volumes has a pending replica whose predecessor, if any, has stopped.
     fn keeps_replica_down(&self, task: &VolumeTask) -> bool {
         let users = self.replicas_of(task).into_iter().filter_map(|(id, _)| self.state.service(id));
         let users = Vec::from_iter(users);

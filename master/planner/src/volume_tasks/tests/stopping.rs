@@ -80,7 +80,9 @@ fn a_task_outlasts_an_engine_that_stops_nothing_until_a_new_replica_waits() {
     for instance in test.instances {
         test.report_failed_stop(instance, InstanceCause::Stalled);
     }
+    let unrelated = test.leader.0.create(reserving(with_volumes("huge", &["other"]), 100, 1 << 50));
     assert_eq!(test.steps_after(WHILE), [TaskStep::Stopping]);
+    assert_eq!(test.leader.runs_on(unrelated), None);
     let new = test.leader.0.create(with_volumes("worker", &["data"]));
     assert_eq!(test.steps_after(Duration::ZERO), []);
     assert!(test.leader.runs_on(new).is_some());
