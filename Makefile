@@ -122,11 +122,10 @@ test-all-unit: ## Run `make check` with its slow repetitions
 test-all-repeat: ## Run `make test-repeat`
 	tests/repeat.sh
 
-test-all-simulator: build-checked ## Run 2,000 seeds of the simulator
-	seq 0 500 1500 | xargs -n 1 -P "$$(nproc)" $(TARGET)/checked/simulator --count 500
-	$(TARGET)/checked/simulator 0 --count 100 --workload unattended
-	$(TARGET)/checked/simulator 0 --count 300 --workload forecast
-	$(TARGET)/checked/simulator 0 --count 2000 --workload replicated
+test-all-simulator: build-checked ## Run 4,400 seeds of the simulator
+	printf '%s\n' {0,500,1000,1500}' --count 500' '0 --count 100 --workload unattended' \
+	    '0 --count 300 --workload forecast' '0 --count 2000 --workload replicated' \
+	    | xargs -L 1 -P "$$(nproc)" $(TARGET)/checked/simulator
 
 test-all-system: setup build-checked ## Run `make test-system` with its slow repetitions, on optimized binaries
 	$(SLOW_TESTS) -E 'not test(::slow)' $(ARGS)
