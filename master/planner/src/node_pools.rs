@@ -511,7 +511,7 @@ fn report(
     found: Option<&String>,
 ) -> Option<PoolStep> {
     let change = PoolChange::Report { obstacle };
-    (found != pool.obstacles.get(&obstacle) && change.level() <= state.level())
+    (found != pool.obstacles.get(&obstacle))
         .then(|| step(pool, "", change, found.cloned().unwrap_or_default()))
 }
 

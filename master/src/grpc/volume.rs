@@ -121,7 +121,7 @@ impl VolumeService for Api {
     ) -> RpcResult<Self::MoveVolumesStream> {
         // The copies would be wasted if the masters could not commit the switch.
         let switch = Command::by(Actor::User, CommandKind::Data(DataCommand::Adopt(Vec::new())));
-        self.store.adapt_to_cluster_level(switch).await.map_err(CallError::from)?;
+        self.store.check_level(&switch).await.map_err(CallError::from)?;
         stream_from_leader!(self, request, move_volumes, copy::move_volumes)
     }
 

@@ -29,10 +29,12 @@ impl FeatureLevel {
     pub const SIXTH: Self = Self(6);
     /// Version 0.7: the masters finish the workflows that a client starts.
     pub const SEVENTH: Self = Self(7);
+    /// Version 0.8.
+    pub const EIGHTH: Self = Self(8);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::SEVENTH;
-    /// The level from which a cluster is upgraded to [`Self::NEWEST`].
-    pub const PREVIOUS: Self = Self(Self::NEWEST.0 - 1);
+    pub const NEWEST: Self = Self::EIGHTH;
+    /// The lowest level at which this build runs a cluster. Lower ones occur only in stored data.
+    pub const FLOOR: Self = Self::SEVENTH;
 
     #[must_use]
     pub const fn number(self) -> u32 {
@@ -49,7 +51,8 @@ impl FeatureLevel {
             4 => "0.4",
             5 => "0.5",
             6 => "0.6",
-            _ => "0.7",
+            7 => "0.7",
+            _ => "0.8",
         }
     }
 

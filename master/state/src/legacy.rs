@@ -2,8 +2,6 @@
 //!
 //! Invariant: none of this affects a cluster that was formed at the newest feature level.
 
-mod commands;
-
 use std::sync::Arc;
 
 use skein_common::{

@@ -87,7 +87,7 @@ impl Store {
         if self.0.leadership.borrow().is_self {
             self.0.check_space(&command.kind)?;
         }
-        let command = self.adapt_to_cluster_level(command).await?;
+        self.check_level(&command).await?;
         let repeatable = command.request.is_some();
         // The semaphore is never closed. Waiting is bounded, because every command in flight has a timeout.
         let _permit = self.0.proposals.acquire().await;

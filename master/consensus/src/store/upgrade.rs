@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use futures_util::{future::BoxFuture, future::join_all};
-use skein_master_state::{Capability, Command, FeatureLevel, command::required_level};
+use skein_master_state::{Command, FeatureLevel, command::required_level};
 use tokio::time::timeout;
 
 use super::{ProposeError, Store, StoreInner, UpgradeBlocker, propose::LEADER_TIMEOUT};
@@ -80,31 +80,21 @@ impl Store {
         required_level(command) <= self.snapshot().level()
     }
 
-    /// Strips anything that some master does not support, or rejects the command if it would be meaningless without it.
-    pub async fn adapt_to_cluster_level(&self, command: Command) -> Result<Command, ProposeError> {
-        let level = self.snapshot().level();
-        if level >= FeatureLevel::NEWEST || self.allows(&command) {
-            return Ok(command);
-        }
-        let fitted = command.clone().for_level(level);
-        if self.allows(&fitted) {
-            return Ok(fitted);
-        }
-        // A new cluster gets its level when it is formed.
-        self.0.formed().await;
-        if self.allows(&command) {
-            return Ok(command);
-        }
-        Err(self.needs_upgrade(required_level(&fitted)).await)
+    /// Rejects a command that some master does not support.
+    pub async fn check_level(&self, command: &Command) -> Result<(), ProposeError> {
+        self.require(required_level(command)).await
     }
 
     /// Rejects a request whose commands would be rejected, before they are known.
-    pub async fn require(&self, capability: Capability) -> Result<(), ProposeError> {
-        self.0.formed().await;
-        if self.snapshot().supports(capability) {
-            return Ok(());
+    pub async fn require(&self, level: FeatureLevel) -> Result<(), ProposeError> {
+        if self.snapshot().level() < level {
+            // A new cluster gets its level when it is formed.
+            self.0.formed().await;
         }
-        Err(self.needs_upgrade(capability.level()).await)
+        if self.snapshot().level() < level {
+            return Err(self.needs_upgrade(level).await);
+        }
+        Ok(())
     }
 
     async fn needs_upgrade(&self, needed: FeatureLevel) -> ProposeError {

@@ -136,7 +136,7 @@ pub(super) fn steps(
         }
         steps.extend(inspect::steps(state, pool, listing, now));
     }
-    steps.retain(|step| step.change.level() <= state.level());
+
     steps
 }
 
@@ -252,7 +252,6 @@ fn next(
     if let Some((node, listing)) = node.zip(later).filter(|_| record.phase != PoolPhase::Deleting)
         && !keeper.delistings.is_disproved(node)
         && let Some(step) = reclamation(pool, record, node, listing, &keeper.delistings)
-            .filter(|(change, _)| change.level() <= state.level())
     {
         return Some(step);
     }

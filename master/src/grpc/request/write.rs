@@ -317,12 +317,9 @@ impl WriteOptions {
         authorize(store, &kind).await?;
         kind.check()?;
         store.linearize().await?;
-        let mut command = store
-            .adapt_to_cluster_level(Command {
-                at: store.now(),
-                ..self.command(store, actor(&current_call::caller()), kind)
-            })
-            .await?;
+        let mut command =
+            Command { at: store.now(), ..self.command(store, actor(&current_call::caller()), kind) };
+        store.check_level(&command).await?;
         let before = store.snapshot();
         etag::renew(&before, &mut command.kind);
         let mut state = ClusterState::clone(&before);

@@ -48,14 +48,14 @@ impl OperationService for Api {
         request: Request<v1::RestoreNodeRequest>,
     ) -> RpcResult<v1::RestoreNodeResponse> {
         // Before forwarding, because an older leader could not explain what is missing.
-        self.store.require(Capability::Operations).await.map_err(CallError::from)?;
+        self.store.require(Capability::Operations.level()).await.map_err(CallError::from)?;
         let leader = on_leader!(self, OperationServiceClient::restore_node(&request));
         let state = self.present_state().await?;
         Ok(Response::new(restore_node(&leader.volumes, &state, request.into_inner()).await?))
     }
 
     async fn move_data(&self, request: Request<v1::MoveDataRequest>) -> RpcResult<v1::MoveDataResponse> {
-        self.store.require(Capability::Operations).await.map_err(CallError::from)?;
+        self.store.require(Capability::Operations.level()).await.map_err(CallError::from)?;
         let leader = on_leader!(self, OperationServiceClient::move_data(&request));
         let state = self.present_state().await?;
         let operation = moves::move_data(&leader.volumes, &state, request.into_inner()).await?;
@@ -63,7 +63,7 @@ impl OperationService for Api {
     }
 
     async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> RpcResult<v1::DrainNodeResponse> {
-        self.store.require(Capability::Operations).await.map_err(CallError::from)?;
+        self.store.require(Capability::Operations.level()).await.map_err(CallError::from)?;
         let leader = on_leader!(self, OperationServiceClient::drain_node(&request));
         let state = self.present_state().await?;
         let operation = moves::drain_node(&leader.volumes, &state, request.into_inner()).await?;

@@ -6,12 +6,12 @@ use skein_common::{ConfigId, Revision, cluster::ClusterConfig};
 
 use super::golden;
 use crate::{
-    Command, CommandKind, FeatureLevel,
+    Command, CommandKind,
     certificates::{
         AcmeAccount, AcmeCertificate, CertificateCommand, FailureKind, HostChange, OpenOrder, OrderFailure,
         SealedKey,
     },
-    command::{Actor, required_level},
+    command::Actor,
     testing::EPOCH,
 };
 
@@ -61,8 +61,7 @@ fn commands() -> Vec<Command> {
 }
 
 #[test]
-fn commands_load_and_require_the_third_level() {
+fn commands_load() {
     let bytes = golden("certificate_commands", 1, &skein_msgpack::to_vec(&commands()).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
-    assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
 }

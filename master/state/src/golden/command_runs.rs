@@ -9,12 +9,7 @@ use skein_common::{
 };
 
 use super::golden;
-use crate::{
-    Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
-    testing::spec,
-    workloads::images::ImageCommand,
-};
+use crate::{Command, CommandKind, command::Actor, testing::spec, workloads::images::ImageCommand};
 
 fn commands() -> Vec<Command> {
     let (id, run) = (ServiceId::from_random(1), ServiceId::from_random(2));
@@ -47,14 +42,7 @@ fn commands_load() {
 }
 
 #[test]
-fn no_setting_is_dropped_during_an_upgrade() {
-    assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
-    let reduced = |command: Command| required_level(&command.for_level(FeatureLevel::SECOND)).number();
-    assert_eq!(commands().into_iter().map(reduced).collect::<Vec<_>>(), [3; 6]);
-}
-
-#[test]
-fn a_pull_and_a_run_with_its_own_spec_require_the_fifth_level() {
+fn a_pull_and_a_run_with_its_own_spec_load() {
     let [id, run] = [1, 2].map(ServiceId::from_random);
     let one_off = OneOff { spec: Some(spec("web").into()), name: "seed".to_owned(), ..Default::default() };
     let pull = ImageCommand::Remember { stack: "shop".to_owned(), reference: "web:1@sha256:ab".to_owned() };
@@ -62,8 +50,4 @@ fn a_pull_and_a_run_with_its_own_spec_require_the_fifth_level() {
         .map(|kind| Command::by(Actor::User, kind));
     let bytes = golden("compose-commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert_eq!(
-        commands.map(|command| required_level(&command.for_level(FeatureLevel::FOURTH))),
-        [FeatureLevel::FIFTH; 2]
-    );
 }

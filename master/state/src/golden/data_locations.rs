@@ -4,8 +4,8 @@ use skein_common::{NodeId, Revision, ServiceId, instance::Slot};
 
 use super::golden;
 use crate::{
-    Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
+    Command, CommandKind,
+    command::Actor,
     state::DataKind,
     storage::data_locations::{DataCommand, FoundData, VolumeMove},
     testing::EPOCH,
@@ -30,5 +30,4 @@ fn commands_load() {
     .map(|command| Command::by(Actor::User, CommandKind::Data(command)));
     let bytes = golden("data_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FIFTH));
 }

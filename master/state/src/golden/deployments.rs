@@ -10,7 +10,7 @@ use skein_common::{
 use super::golden;
 use crate::{
     ClusterState, Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
+    command::Actor,
     invariant,
     testing::{Cluster, publishing, spec},
     workloads::deployments::{
@@ -53,7 +53,6 @@ fn commands_load() {
     let commands = Vec::from(kinds.map(|kind| Command::by(Actor::User, kind)));
     let bytes = golden("deployment_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FOURTH));
 }
 
 #[test]

@@ -10,8 +10,8 @@ use skein_common::{
 
 use super::golden;
 use crate::{
-    ClusterState, Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
+    ClusterState, Command, CommandKind,
+    command::Actor,
     workloads::images::{ImageCommand, ImageSpec},
 };
 
@@ -41,7 +41,6 @@ fn commands() -> Vec<Command> {
 fn commands_load() {
     let bytes = golden("image_commands", 1, &skein_msgpack::to_vec(&commands()).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
-    assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
 }
 
 #[test]

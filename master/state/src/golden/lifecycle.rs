@@ -6,8 +6,8 @@ use skein_common::Revision;
 
 use super::golden;
 use crate::{
-    Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
+    Command, CommandKind,
+    command::Actor,
     workloads::{
         deployments::DeployStack,
         lifecycle::{RemovalVerdict, RemoveOptions, StackAction, StackCommand, StartOptions},
@@ -50,7 +50,6 @@ fn commands_load() {
         actions.map(control).into_iter().chain(others).map(|kind| Command::by(Actor::User, kind)).collect();
     let bytes = golden("lifecycle_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FIFTH));
 }
 
 #[test]
@@ -59,5 +58,4 @@ fn mode_changes_load() {
     let commands = vec![Command::by(Actor::User, CommandKind::DeployStack(Arc::new(deploy)))];
     let bytes = golden("mode_change_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert_eq!(required_level(&commands[0]), FeatureLevel::SEVENTH);
 }

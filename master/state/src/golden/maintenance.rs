@@ -7,8 +7,8 @@ use skein_common::{
 
 use super::golden;
 use crate::{
-    Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
+    Command, CommandKind,
+    command::Actor,
     entry_point::{EntryNode, EntryPointReport},
     maintenance::{MaintenanceCommand, RebootProgress},
 };
@@ -21,7 +21,6 @@ fn entry_point_reports_load() {
     let command = Command::by(Actor::User, CommandKind::Maintenance(report));
     let bytes = golden("entry_point_report", 1, &skein_msgpack::to_vec(&command).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Command>(&bytes).expect("the command loads"), command);
-    assert_eq!(required_level(&command), FeatureLevel::SEVENTH);
 }
 
 #[test]
@@ -48,5 +47,4 @@ fn commands_load() {
     let commands = commands.map(|command| Command::by(Actor::User, CommandKind::Maintenance(command)));
     let bytes = golden("maintenance_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FOURTH));
 }

@@ -6,8 +6,8 @@ use skein_common::{NodeId, ServiceId};
 
 use super::golden;
 use crate::{
-    ClusterState, Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
+    ClusterState, Command, CommandKind,
+    command::Actor,
     invariant,
     networks::NetworkCommand,
     testing::{Cluster, in_networks, spec, tunnel},
@@ -43,7 +43,6 @@ fn commands_load_and_need_the_third_level() {
     let commands = kinds().map(|kind| Command::by(Actor::User, kind));
     let bytes = golden("network_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::THIRD));
 }
 
 #[test]

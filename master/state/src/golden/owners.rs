@@ -8,12 +8,7 @@ use skein_common::{
 };
 
 use super::golden;
-use crate::{
-    Command, CommandKind, FeatureLevel,
-    access::AccessCommand,
-    command::{Actor, required_level},
-    owners::NameKind,
-};
+use crate::{Command, CommandKind, access::AccessCommand, command::Actor, owners::NameKind};
 
 fn commands() -> Vec<Command> {
     let privileges =
@@ -57,13 +52,6 @@ fn commands_load() {
 }
 
 #[test]
-fn deployments_work_during_an_upgrade_but_grants_wait() {
-    assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
-    let reduced = |command: Command| required_level(&command.for_level(FeatureLevel::SECOND)).number();
-    assert_eq!(commands().into_iter().map(reduced).collect::<Vec<_>>(), [2, 2, 3, 3]);
-}
-
-#[test]
 fn a_command_with_a_token_loads() {
     let user = User {
         name: "ann".to_owned(),
@@ -76,5 +64,4 @@ fn a_command_with_a_token_loads() {
     let commands = [Command::by(actor, CommandKind::StopRebalance)];
     let bytes = golden("token_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert_eq!(required_level(&commands[0]), FeatureLevel::SIXTH);
 }

@@ -10,8 +10,8 @@ use skein_common::{
 
 use super::golden;
 use crate::{
-    Command, CommandKind, FeatureLevel,
-    command::{Actor, PoolChange, PoolControl, PoolStep, required_level},
+    Command, CommandKind,
+    command::{Actor, PoolChange, PoolControl, PoolStep},
     testing::{EPOCH, pool},
 };
 
@@ -55,17 +55,14 @@ fn commands() -> Vec<Command> {
 }
 
 #[test]
-fn commands_load_and_require_the_fourth_level() {
+fn commands_load() {
     let expected = commands();
     let bytes = golden("pool-commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
-    for command in expected {
-        assert_eq!(required_level(&command), FeatureLevel::FOURTH, "{command:?}");
-    }
 }
 
 #[test]
-fn commands_about_vanished_machines_load_and_require_the_fifth_level() {
+fn commands_about_vanished_machines_load() {
     let expected = [PoolChange::Vanish, PoolChange::Reappear].map(|change| {
         let (pool, node) = (PoolId::from_random(51), "burst-1".to_owned());
         let steps = vec![PoolStep { pool, node, change, reason: "why".to_owned() }];
@@ -73,5 +70,4 @@ fn commands_about_vanished_machines_load_and_require_the_fifth_level() {
     });
     let bytes = golden("pool-commands", 2, &skein_msgpack::to_vec(&expected).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
-    assert!(expected.iter().all(|command| required_level(command) == FeatureLevel::FIFTH));
 }

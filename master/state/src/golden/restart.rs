@@ -3,10 +3,7 @@
 use skein_common::{InstanceId, ServiceId};
 
 use super::golden;
-use crate::{
-    Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
-};
+use crate::{Command, CommandKind, command::Actor};
 
 #[test]
 fn commands_load() {
@@ -15,5 +12,4 @@ fn commands_load() {
     let commands = [Command::by(Actor::User, kind)];
     let bytes = golden("restart_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert_eq!(required_level(&commands[0]), FeatureLevel::FOURTH);
 }

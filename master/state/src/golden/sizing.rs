@@ -12,8 +12,8 @@ use skein_msgpack::from_slice;
 
 use super::golden;
 use crate::{
-    ClusterState, Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
+    ClusterState, Command, CommandKind,
+    command::Actor,
     invariant,
     scaling::sizing::{NodePressure, RaisedLimit, ReplicaLoad, SizingChange, UsageHistory},
     testing::{Cluster, GIB, replicated},
@@ -49,7 +49,6 @@ fn commands_and_state_load() {
     assert_eq!(cluster.state.expected_load(cluster.node("n1")).cpu_millis, 575);
 
     let commands = vec![Command::by(Actor::User, kind)];
-    assert_eq!(required_level(&commands[0]), FeatureLevel::FOURTH);
     let bytes = golden("sizing_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     let bytes = golden("sizing_state", 1, &skein_msgpack::to_vec(&cluster.state).expect("encodes"));

@@ -4,8 +4,8 @@ use skein_common::{NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, inst
 
 use super::golden;
 use crate::{
-    ClusterState, Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
+    ClusterState, Command, CommandKind,
+    command::Actor,
     invariant,
     storage::{
         operations::{NodeRestore, Operation, OperationKind, OperationState, OperationStep, StepWork},
@@ -185,7 +185,6 @@ fn operations_load() {
     let effects = vec![VolumeEffect::Operation(operation.clone().into())];
     let kind = CommandKind::VolumeTask(VolumeUpdate { effects, ..VolumeUpdate::default() });
     let expected = vec![Command::by(Actor::User, kind.clone())];
-    assert_eq!(required_level(&expected[0]), FeatureLevel::SEVENTH);
     let bytes = golden("operation_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
     cluster.accept(kind);
@@ -257,7 +256,6 @@ fn moves_load() {
     let abandon = VolumeCommand { service, slot, change: VolumeChange::CopyAbandoned { node } };
     let expected =
         Vec::from([kind, CommandKind::Volumes(abandon)].map(|kind| Command::by(Actor::User, kind)));
-    assert_eq!(required_level(&expected[0]), FeatureLevel::SEVENTH);
     let bytes = golden("move_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
     let expected = (works, [OperationKind::MoveData, OperationKind::DrainNode(node)]);

@@ -3,10 +3,7 @@
 use skein_common::NodeId;
 
 use super::golden;
-use crate::{
-    Command, CommandKind, FeatureLevel,
-    command::{Actor, required_level},
-};
+use crate::{Command, CommandKind, command::Actor};
 
 #[test]
 fn commands_load() {
@@ -15,5 +12,4 @@ fn commands_load() {
         .map(|cause| Command::by(Actor::User, CommandKind::WithdrawNode { id, cause }));
     let bytes = golden("withdrawal_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FOURTH));
 }

@@ -106,11 +106,6 @@ pub enum LimitKind {
 }
 
 impl LimitKind {
-    /// Masters before version 0.6 cannot read it.
-    pub(crate) const fn needs_sixth_level(self) -> bool {
-        matches!(self, Self::Unserved | Self::Streams)
-    }
-
     /// A stable name for scripts.
     #[must_use]
     pub const fn name(self) -> &'static str {

@@ -8,9 +8,8 @@ use skein_common::{
 
 use super::*;
 use crate::{
-    Command, CommandKind, FeatureLevel,
+    CommandKind, FeatureLevel,
     access::AccessCommand,
-    command::{Actor, required_level},
     testing::{Cluster, spec},
 };
 
@@ -28,12 +27,6 @@ fn two_stacks(level: FeatureLevel) -> (Cluster, [ServiceId; 2], ReadScope) {
     });
     cluster.settle();
     (cluster, ids, ReadScope::of(&Caller::User(user())))
-}
-
-#[test]
-fn masters_that_would_drop_the_restriction_never_receive_it() {
-    let command = Command::by(Actor::User, CommandKind::Access(AccessCommand::SetUser { user: user() }));
-    assert_eq!(required_level(&command.for_level(FeatureLevel::THIRD)), FeatureLevel::FOURTH);
 }
 
 #[test]

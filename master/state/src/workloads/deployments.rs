@@ -192,10 +192,6 @@ impl DeployStack {
         found
     }
 
-    pub(crate) fn controls_stops(&self) -> bool {
-        !self.stopped.is_empty() || self.stop_timeout.is_some()
-    }
-
     /// The names of the secrets that it sets.
     pub fn secret_names(&self) -> impl Iterator<Item = &String> {
         self.secrets.iter().filter_map(|command| match command {

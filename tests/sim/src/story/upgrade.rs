@@ -10,14 +10,7 @@ pub(super) fn add_to(story: &mut Story) {
     if rng.percent(25) {
         let position = 1 + rng.index(story.steps.len());
         story.steps.insert(position, Step { action: Action::Upgrade, pause: 0 });
-        let level = if rng.percent(30) {
-            FeatureLevel::FOURTH
-        } else if rng.percent(70) {
-            FeatureLevel::FIFTH
-        } else {
-            FeatureLevel::PREVIOUS
-        };
-        story.conditions.first_level = Some(level);
+        story.conditions.first_level = Some(FeatureLevel::FLOOR);
     }
 }
 

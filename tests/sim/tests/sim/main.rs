@@ -155,7 +155,7 @@ fn a_deployment_survives_an_upgrade_at_any_time() {
             (Action::RollBackStack, 90),
         ];
         let steps = steps.map(|(action, pause)| Step { action, pause }).to_vec();
-        let conditions = Conditions { first_level: Some(FeatureLevel::PREVIOUS), ..Conditions::default() };
+        let conditions = Conditions { first_level: Some(FeatureLevel::FLOOR), ..Conditions::default() };
         let outcome = SimCluster::play(&Story { seed: seconds, nodes: 2, conditions, steps });
         let happened = outcome.happened.clone();
         passed(outcome);

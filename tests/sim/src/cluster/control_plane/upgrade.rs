@@ -32,13 +32,9 @@ impl SimCluster {
     pub(in crate::cluster) fn adapt_to_level(&mut self, command: Command) -> Command {
         // The command that forms the cluster may still be in flight.
         let level = self.raft.state.level().max(self.settings.level);
-        if required_level(&command) <= level {
-            return command;
+        if required_level(&command) > level {
+            self.fail(format!("masters at level {level} do not support {:?}", command.kind));
         }
-        let adapted = command.for_level(level);
-        if required_level(&adapted) > level {
-            self.fail(format!("masters at level {level} do not support {:?}", adapted.kind));
-        }
-        adapted
+        command
     }
 }

@@ -226,29 +226,3 @@ fn demand_buckets_are_recorded_once_and_kept_for_fifteen_days() {
     cluster.settle();
     assert!(cluster.state.demand(id, &AutoscaleMetric::Cpu).is_none(), "it goes with its service");
 }
-
-#[test]
-fn earlier_masters_receive_a_decision_without_its_new_causes() {
-    use crate::{
-        Command, FeatureLevel,
-        command::{Actor, required_level},
-        scaling::scaling_decision::{LimitKind, ScalingLimitRecord, ScalingObstacle},
-    };
-
-    let mut cluster = Cluster::new(1);
-    let id = cluster.create(scaled(2, Some(policy(1, 9))));
-    let command = |record| {
-        let kind = CommandKind::Autoscale { decisions: vec![step_of(&cluster, id, record)] };
-        Command { request: None, at: cluster.now, actor: Actor::User, kind }
-    };
-    let limited = |kind| DecisionRecord {
-        reason: ScalingReason::Limited(kind),
-        limits: vec![ScalingLimitRecord { kind, from: 2, to: 5 }],
-        ..record(2, 5)
-    };
-    let stalled = DecisionRecord { obstacle: Some(ScalingObstacle::NoGain), ..record(2, 5) };
-    for new in [limited(LimitKind::Unserved), limited(LimitKind::Streams), stalled].map(command) {
-        assert_eq!(required_level(&new), FeatureLevel::SIXTH);
-        assert_eq!(new.for_level(FeatureLevel::FIFTH), command(record(2, 5)));
-    }
-}
