@@ -25,7 +25,9 @@ use skein_master_consensus::{
 use skein_master_leader::{LeaderSettings, epoch::LeaderEpoch};
 use skein_master_metrics::alerting::AlertFacts;
 use skein_master_planner::liveness::LivenessConfig;
-use skein_master_state::{Command, CommandKind, CommandOutcome, access::AccessCommand, command::Actor};
+use skein_master_state::{
+    Command, CommandKind, CommandOutcome, FeatureLevel, access::AccessCommand, command::Actor,
+};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -237,11 +239,11 @@ async fn start_leader(config: LeaderConfig, epoch: LeaderEpoch, tasks: TermTaskG
         tracing::info!(error = &error as &dyn Error, "elected; waiting for a quorum");
         sleep(RETRY_AFTER).await;
     }
+    let cluster_id = form_cluster(&config.store, config.forms_routed).await;
     if epoch.number > 0 {
         flush_log(&config.store).await;
     }
-    let cluster_id = form_cluster(&config.store, config.forms_routed).await;
-    record_tls(&config, &tasks).await;
+    record_tls(&config).await;
     let observer = Arc::new(Observer::new(config.store.clone()));
     let sessions = SessionContext {
         cluster_id,
@@ -372,30 +374,14 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &ErasedArc<Leader
 }
 
 /// Records that the cluster requires TLS, for a new cluster that has had a cluster key from the start.
-async fn record_tls(config: &LeaderConfig, tasks: &TermTaskGroup) {
-    let store = config.store.clone();
+async fn record_tls(config: &LeaderConfig) {
+    let store = &config.store;
     if config.security.accepts_plain() || store.snapshot().access().requires_tls {
         return;
     }
     let kind = CommandKind::Access(AccessCommand::RequireTls);
     let command = Command::by(Actor::Controller("leader".to_owned()), kind);
-    if store.allows(&command) {
-        return require_tls(&store, command).await;
-    }
-    // A master was unreachable when the cluster was formed. Wait in the background so that startup is not blocked.
-    let running = tasks.clone();
-    tasks.spawn(async move {
-        let mut changed = store.changed();
-        let allowed = async { changed.wait_for(|_| store.allows(&command)).await.is_ok() };
-        tokio::select! {
-            is_allowed = allowed => if !is_allowed { return },
-            () = running.stopped() => return,
-        }
-        require_tls(&store, command).await;
-    });
-}
 
-async fn require_tls(store: &Store, command: Command) {
     if let Err(error) = store.propose(command).await {
         // The next leader retries.
         tracing::warn!(error = &error as &dyn Error, "cannot record that the cluster requires TLS");
@@ -409,8 +395,8 @@ async fn form_cluster(store: &Store, routed: bool) -> ClusterId {
             return id;
         }
         let id = ClusterId::from_random(rand::random());
-        let kind =
-            CommandKind::FormCluster { id, level: upgrade::common_level(&store.versions().await), routed };
+        let level = upgrade::common_level(&store.versions().await).max(FeatureLevel::FLOOR);
+        let kind = CommandKind::FormCluster { id, level, routed };
         let actor = Actor::Controller("leader".to_owned());
         let command = Command::by(actor, kind);
         match store.propose(command).await.map(|committed| committed.outcome) {

@@ -191,7 +191,9 @@ impl StartError {
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
         match self {
-            Self::Listen { .. } | Self::Join(JoinError::NoAnswer { .. }) => 1,
+            Self::Listen { .. }
+            | Self::Join(JoinError::NoAnswer { .. })
+            | Self::Open(OpenError::OutdatedMaster(_)) => 1,
             Self::ClusterKey(_) | Self::Tls(_) | Self::File { .. } => 74,
             Self::Join(_) => EXIT_USAGE,
             Self::Open(OpenError::Raft(_)) => 70,

@@ -443,7 +443,9 @@ fn not_proposed(error: &ProposeError) -> ErrorParts {
 fn not_read(error: &ReadError) -> ErrorParts {
     match error {
         ReadError::NoLeader { .. } => no_leader(),
-        ReadError::Lagging { .. } => ErrorParts::new(Code::Unavailable, "LAGGING").retry_after(ELECTION_WAIT),
+        ReadError::Lagging { .. } | ReadError::Migrating => {
+            ErrorParts::new(Code::Unavailable, "LAGGING").retry_after(ELECTION_WAIT)
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 mod copies;
 mod failover;
 mod faults;
+mod floor;
 mod gate;
 mod harness;
 mod recover;
@@ -19,7 +20,7 @@ use skein_common::Revision;
 use skein_master_consensus::store::{
     Compacted, FeedEnd, MasterVersion, MembershipError, ProposeError, Role, StoreOptions,
 };
-use skein_master_state::{Command, CommandKind, FeatureLevel, command::Actor};
+use skein_master_state::FeatureLevel;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_forwards_writes_and_serves_linearizable_reads() {
@@ -192,18 +193,14 @@ async fn a_fourth_master_joins_and_the_leader_is_removed() {
 async fn new_master_must_support_the_cluster_level() {
     let earlier = |options: &mut StoreOptions| {
         if options.me.name == "m2" {
-            options.version = MasterVersion::default();
+            options.version = MasterVersion { version: "0.7.0".to_owned(), level: FeatureLevel::SEVENTH };
         }
     };
     let mut cluster = StoreTestCluster::start_with(1, earlier).await;
-    let raise = CommandKind::RaiseLevel { level: FeatureLevel::SECOND };
-    cluster.store(0).propose(Command::by(Actor::User, raise)).await.unwrap();
+
     let new = cluster.add_waiting().await;
     let refused = cluster.store(0).add_master(cluster.member(new)).await.unwrap_err();
-    assert_eq!(
-        refused.to_string(),
-        "m2 runs an earlier version, and this cluster needs 0.2 or newer: upgrade m2 first"
-    );
+    assert_eq!(refused.to_string(), "m2 runs 0.7.0, and this cluster needs 0.8 or newer: upgrade m2 first");
     assert_eq!(cluster.store(0).status().members.len(), 1);
     cluster.stop().await;
 }

@@ -23,7 +23,6 @@ use skein_common::{
     },
 };
 use skein_master_state::{
-    capability::Capability,
     command::AutoscaleStep,
     scaling::scaling_decision::{
         Burst, DecisionRecord, ForeseenNeed, ProposalSource, ScalingObstacle, ScalingReason,
@@ -441,15 +440,12 @@ impl TrackedService {
         let foreseen_known = known.and_then(|state| state.foreseen);
         let foreseen = self.foreseen_need(&decision, policy, foreseen_known, now);
         let was_broken = known.and_then(|state| state.last.as_ref()).is_some_and(|last| last.broken);
-        if record.obstacle == Some(ScalingObstacle::IdleReplicas) && !state.supports(Capability::IdleReplicas)
-        {
-            Arc::make_mut(&mut record).obstacle = None;
-        }
+
         let obstacle_known = known.and_then(|state| state.last.as_ref()?.obstacle);
         let changed = decision.replicas != decision.from
             || asleep != known.is_some_and(|state| state.asleep)
             || record.broken != was_broken
-            || (record.obstacle != obstacle_known && state.supports(Capability::ScalingObstacles))
+            || record.obstacle != obstacle_known
             || is_other_burst(burst_known, decision.burst, policy.burst.window)
             || foreseen != foreseen_known;
         if !changed {

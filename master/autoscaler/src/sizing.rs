@@ -18,7 +18,7 @@ use skein_common::{
     instance::{Instance, InstanceCause, Slot},
     metric::usage::{HostUsage, InstanceUsage},
 };
-use skein_master_state::{Capability, ClusterState, scaling::sizing::SizingChange, state::Service};
+use skein_master_state::{ClusterState, scaling::sizing::SizingChange, state::Service};
 
 pub use self::recommendation::Recommendation;
 use self::{
@@ -82,9 +82,6 @@ struct SizingPass<'a> {
 impl SizeLearner {
     /// Returns the changes to commit.
     pub fn pass(&mut self, state: &ClusterState, samples: &UsageSamples<'_>) -> Vec<SizingChange> {
-        if !state.supports(Capability::Sizing) {
-            return Vec::new();
-        }
         let elapsed = self.last_pass.replace(samples.now).map_or(PERIOD, |last| samples.now.since(last));
         let mut pass = SizingPass {
             state,

@@ -48,6 +48,7 @@ mod copied_directory;
 mod disk_space;
 mod elections;
 mod first_catch_up;
+mod floor;
 mod formation;
 mod leader_contact;
 mod leadership;
@@ -61,6 +62,7 @@ mod upgrade;
 mod votes;
 
 use disk_space::DiskSpace;
+pub use floor::OutdatedMaster;
 use leader_contact::LeaderContact;
 pub use leadership::{Leadership, leaderless};
 pub(crate) use membership::MembershipChange;
@@ -147,6 +149,8 @@ pub enum OpenError {
     CorruptSnapshot(SnapshotError),
     #[error(transparent)]
     Snapshot(SnapshotError),
+    #[error(transparent)]
+    OutdatedMaster(#[from] OutdatedMaster),
     #[error("the Raft timing is invalid: {0}")]
     Timing(String),
     #[error("failed to start consensus: {0}")]
@@ -313,6 +317,7 @@ impl Store {
             raft: raft.clone(),
             log: reader.clone(),
             snapshots: snapshots.clone(),
+            migrated_at: published.migrated_at.clone(),
             timing: options.timing.clone(),
         };
         tasks.spawn(compaction.run(stop.clone()).boxed());
@@ -352,12 +357,17 @@ impl Store {
             tasks,
             closed: Mutex::new(Some(closed)),
         }));
-        store.start_tasks(options.data_dir, is_copy).await;
+        store.start_tasks(options.data_dir, is_copy).await?;
         Ok(store)
     }
 
     /// Starts the background tasks, which run until the store is closed.
-    async fn start_tasks(&self, data_dir: PathBuf, is_copy: bool) {
+    async fn start_tasks(&self, data_dir: PathBuf, is_copy: bool) -> Result<(), OutdatedMaster> {
+        if let Err(outdated) = self.check_members().await {
+            self.0.tasks.close();
+            self.shutdown().await;
+            return Err(outdated);
+        }
         if !is_copy {
             self.enable_elections().await;
         }
@@ -365,7 +375,9 @@ impl Store {
         self.0.tasks.spawn(self.clone().reconcile_voters().boxed());
         self.0.tasks.spawn(self.clone().watch_disk().boxed());
         self.0.tasks.spawn(self.clone().run_elections().boxed());
+        self.0.tasks.spawn(self.clone().migrate().boxed());
         self.0.tasks.close();
+        Ok(())
     }
 
     /// The runtime on which the cluster port must be served.

@@ -22,7 +22,7 @@ use skein_common::{
     service::{Generation, PortPublishing, ServiceSpec, sources_overlap},
 };
 use skein_master_state::{
-    Capability, ClusterState,
+    ClusterState,
     state::{DataKind, DataRecord, Service, volumes::is_dispensable},
 };
 
@@ -173,7 +173,6 @@ impl<'a> Replica<'a> {
         };
         node.liveness == Liveness::Down
             && (node.availability != Availability::Drained || node.is_drained_for_reboot())
-            && state.supports(Capability::LostDataHolds)
             && spec.is_in_project()
             && spec.replicas() == Some(1)
             && spec.autoscale.is_none()

@@ -38,7 +38,6 @@ use skein_common::{
     },
 };
 use skein_master_state::{
-    Capability,
     command::{CommandKind, PoolChange, PoolStep},
     state::ClusterState,
 };
@@ -199,7 +198,7 @@ impl PoolController {
         let growth = GrowthPlan::plan(state, listings, now);
         self.notes.clone_from(&growth.notes);
         let mut steps = self.growth_steps(&growth, now, bits);
-        if steps.is_empty() && state.supports(Capability::PoolUpkeep) && now >= self.trusted_from {
+        if steps.is_empty() && now >= self.trusted_from {
             steps = self.upkeep(state, listings, &growth, now, bits);
         }
         if steps.is_empty() && self.wanting_since.is_none() && growth.suspects.is_empty() {
@@ -254,7 +253,7 @@ impl PoolController {
             }
             // `removals` reports the remaining one.
             let kinds = PoolObstacle::ALL.into_iter().filter(|kind| *kind != PoolObstacle::Service);
-            steps.extend(kinds.filter_map(|kind| report(state, pool, kind, obstacles.get(&(pool.id, kind)))));
+            steps.extend(kinds.filter_map(|kind| report(pool, kind, obstacles.get(&(pool.id, kind)))));
         }
         steps
     }
@@ -325,7 +324,7 @@ impl PoolController {
         }
         for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
             if unsure.is_none() && fresh(listings, pool, now).is_some() {
-                steps.extend(report(state, pool, PoolObstacle::Service, pinned.get(&pool.id)));
+                steps.extend(report(pool, PoolObstacle::Service, pinned.get(&pool.id)));
             }
             let suspended = unsure.as_ref().map(|why| format!("scale-down is suspended: {why}"));
             if let Some(note) = suspended
@@ -504,12 +503,7 @@ fn step(pool: &Pool, node: &str, change: PoolChange, reason: impl Into<String>) 
 }
 
 /// The step that makes the pool's recorded obstacle match the one found.
-fn report(
-    state: &ClusterState,
-    pool: &Pool,
-    obstacle: PoolObstacle,
-    found: Option<&String>,
-) -> Option<PoolStep> {
+fn report(pool: &Pool, obstacle: PoolObstacle, found: Option<&String>) -> Option<PoolStep> {
     let change = PoolChange::Report { obstacle };
     (found != pool.obstacles.get(&obstacle))
         .then(|| step(pool, "", change, found.cloned().unwrap_or_default()))

@@ -23,7 +23,7 @@ use skein_common::{
     service::{FOREIGN_WRITERS_LABEL, Mount, ServiceSpec},
 };
 use skein_master_state::{
-    Capability, ClusterState, CommandKind, Rejection,
+    ClusterState, CommandKind, Rejection,
     authorization::resulting_spec,
     command::Precondition,
     state::{DataKind, Service},
@@ -100,7 +100,6 @@ pub struct StorageAdmission<'a> {
 #[must_use]
 pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<String> {
     let specs = match command {
-        _ if !state.supports(Capability::StorageAdmission) => Vec::new(),
         CommandKind::ScaleService { replicas: 0, .. } => Vec::new(),
         CommandKind::ControlStack(command) if let StackAction::Create(instances) = &command.action => {
             let services = state.services().filter(|one| instances.iter().any(|new| new.service == one.id));

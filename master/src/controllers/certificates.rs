@@ -37,7 +37,7 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const MAX_CONCURRENT: usize = 16;
 const ACME_LIMITS: HttpLimits = HttpLimits { within: Duration::from_secs(30), body_bytes: 64 * 1024 };
-/// Normally long enough for an unresponsive node to be marked down. Agents of version 0.2 never confirm a host.
+/// Normally long enough for an unresponsive node to be marked down.
 const NODES_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]

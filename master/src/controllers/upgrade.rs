@@ -94,12 +94,13 @@ mod tests {
 
     use super::*;
 
-    const NEW: Option<FeatureLevel> = Some(FeatureLevel::SECOND);
-    const OLD: Option<FeatureLevel> = Some(FeatureLevel::FIRST);
+    const NEW: Option<FeatureLevel> = Some(FeatureLevel::NEWEST);
+    const OLD: Option<FeatureLevel> = Some(FeatureLevel::FLOOR);
 
     fn members(levels: [Option<FeatureLevel>; 3]) -> Vec<MemberVersion> {
         let member = |level: Option<FeatureLevel>| MemberVersion {
             name: "m".to_owned(),
+            is_voter: true,
             version: level.map(|level| MasterVersion { version: "x".to_owned(), level }),
         };
         levels.map(member).into()
@@ -123,11 +124,11 @@ mod tests {
             (25, [NEW, NEW, NEW], NEW),
         ] {
             let now = start + Duration::from_mins(minute);
-            let raised = support.look(&members(levels), FeatureLevel::FIRST, Duration::from_mins(10), now);
+            let raised = support.look(&members(levels), FeatureLevel::FLOOR, Duration::from_mins(10), now);
             assert_eq!(raised, expected, "minute {minute}");
         }
         assert_eq!(
-            support.look(&members([NEW; 3]), FeatureLevel::SECOND, Duration::ZERO, start),
+            support.look(&members([NEW; 3]), FeatureLevel::NEWEST, Duration::ZERO, start),
             None,
             "it has risen"
         );
@@ -136,8 +137,8 @@ mod tests {
     #[test]
     fn a_new_cluster_starts_at_the_highest_common_level() {
         for (levels, expected) in [
-            ([NEW, NEW, NEW], FeatureLevel::SECOND),
-            ([NEW, OLD, NEW], FeatureLevel::FIRST),
+            ([NEW, NEW, NEW], FeatureLevel::NEWEST),
+            ([NEW, OLD, NEW], FeatureLevel::FLOOR),
             ([NEW, None, NEW], FeatureLevel::FIRST),
         ] {
             assert_eq!(common_level(&members(levels)), expected);

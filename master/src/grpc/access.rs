@@ -211,7 +211,7 @@ impl AccessService for Api {
             // The feature level is not known until the first leader has formed the cluster.
             return Err(CallError::NoLeader.into());
         }
-        let join = JoinRules::new(allow_rename, state.level());
+        let join = JoinRules { allow_rename, ..JoinRules::default() };
         let (purpose, kind, note, valid_for) = decode(request.into_inner()).map_err(CallError::from)?;
         let text = TokenText::generate(purpose, key.pin());
         let token = Arc::new(Token { join, ..stored(&text, kind, note, self.store.now(), valid_for) });

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_master_consensus::store::Store;
 use skein_master_state::{
-    Capability, Command, CommandKind,
+    Command, CommandKind,
     access::{AccessCommand, JoinRules, Token, TokenKind},
     command::Actor,
 };
@@ -32,11 +32,11 @@ impl PoolJoinTokens {
     /// Whether [`Self::for_node`] fails only because of a fault, such as an election.
     #[must_use]
     pub fn are_supported(&self) -> bool {
-        self.security.cluster_key().is_some() && self.store.snapshot().supports(Capability::PoolUpkeep)
+        self.security.cluster_key().is_some()
     }
 
     /// Creates a single-use token for the node with this name. Returns `None` if the cluster has no cluster key, or if
-    /// the token cannot be recorded now, for example because a master running an earlier version does not support it.
+    /// the token cannot be recorded now.
     pub async fn for_node(&self, name: &str, note: &str, allow_rename: bool) -> Option<TokenText> {
         let text = TokenText::generate(TokenPurpose::Join, self.security.cluster_key()?.pin());
         let created_at = self.store.now();
@@ -46,14 +46,12 @@ impl PoolJoinTokens {
             note: note.to_owned(),
             created_at,
             expires_at: Some(created_at + VALID_FOR),
-            join: JoinRules::new(allow_rename, self.store.snapshot().level()),
+            join: JoinRules { allow_rename, ..JoinRules::default() },
             session: None,
         });
         let kind = CommandKind::Access(AccessCommand::CreateToken { token });
         let command = Command::by(Actor::Controller("join".to_owned()), kind);
-        if !self.store.allows(&command) {
-            return None;
-        }
+
         let created = self.store.propose(command).await;
         created.is_ok_and(|created| created.outcome.is_ok()).then_some(text)
     }

@@ -14,7 +14,7 @@ use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::access::{Caller, Digest, Role, User};
 use skein_master_consensus::store::{LEADER_TIMEOUT, Store};
-use skein_master_state::{Capability, access::AccessState};
+use skein_master_state::access::AccessState;
 use skein_proto::{Method, v1::Access};
 use skein_security::{TokenPurpose, TokenText};
 use tokio::{
@@ -343,7 +343,6 @@ impl AccessCheck {
         let user = state.access().user_of(token, self.store.now())?;
         let can_defer = ONLY_COMMANDS.contains(&path)
             && user.role >= Role::Operator
-            && state.supports(Capability::TokensInCommands)
             && self.leader.try_services().is_some();
         can_defer.then(|| user.clone())
     }

@@ -19,7 +19,6 @@ use skein_common::{
 };
 
 pub use self::{node_keys::NodeKeyTable, tokens::TokenTable};
-use crate::{capability::Capability, feature_level::FeatureLevel};
 
 /// Maximum size of a secret. Swarm has the same limit.
 pub const MAX_SECRET_BYTES: usize = 500 * 1024;
@@ -103,12 +102,6 @@ pub struct JoinRules {
 }
 
 impl JoinRules {
-    /// The rules for a new token. Below the third level, every node may change its name.
-    #[must_use]
-    pub fn new(allow_rename: bool, level: FeatureLevel) -> Self {
-        Self { allow_rename: allow_rename && level.supports(Capability::NodeKeyRules), ..Self::default() }
-    }
-
     pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -22,6 +22,7 @@ mod images;
 mod instances;
 mod jobs;
 mod machines;
+mod migrate;
 mod networks;
 mod node_available;
 mod plan;

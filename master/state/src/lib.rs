@@ -22,11 +22,13 @@ pub mod feature_level;
 #[cfg(test)]
 mod golden;
 pub mod invariant;
-mod legacy;
+
 pub mod maintenance;
 pub mod networks;
 pub mod owners;
 pub mod recovery;
+#[cfg(test)]
+mod replay_tests;
 pub mod rollout_readiness;
 pub mod scaling;
 pub mod sleep;

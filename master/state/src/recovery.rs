@@ -169,12 +169,6 @@ impl RecoveryComparison {
         RecoveryCommand::Finish { adopt: self.adopt, specs, forget: self.forget, moves: self.moves }
     }
 
-    /// Whether the command requires the fifth feature level.
-    #[must_use]
-    pub const fn moves_volumes(&self) -> bool {
-        !self.moves.is_empty()
-    }
-
     fn judge(&mut self, state: &ClusterState, held: &HeldInstance, taken: &mut SlotOwners) {
         let service = held.assignment.as_ref().map(|assignment| assignment.service_name.as_str());
         let slot = held.assignment.as_ref().map_or(0, |assignment| assignment.slot);

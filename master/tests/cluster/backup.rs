@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use skein_common::{NodeId, Revision};
+use skein_common::Revision;
 use skein_master::{
     backup::BackupPlan,
     backup::restore::{RestoreError, restore},
@@ -20,7 +20,6 @@ use skein_master_consensus::{
     store::FatalHandler,
 };
 use skein_master_planner::testing::replicated;
-use skein_master_state::{CommandKind, FeatureLevel, command::Actor};
 use skein_proto::v1::{
     self, Consistency, backup_service_client::BackupServiceClient,
     secret_service_client::SecretServiceClient, service_service_client::ServiceServiceClient,
@@ -359,38 +358,4 @@ async fn backup_write_failure_is_reported() {
     .await;
     assert!(problem.contains("Not a directory"), "{problem}");
     cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_an_actual_removal_of_a_node_completes_the_upgrade_during_a_recovery() {
-    let directory = tempfile::tempdir().unwrap();
-    let config = restartable("m1", &directory.path().join("data"));
-    let mut earlier = config.clone();
-    earlier.version.level = FeatureLevel::FOURTH;
-    let bound = Master::bind(earlier).await.unwrap();
-    let masters = vec![("m1".to_owned(), bound.cluster_address().to_string())];
-    let master = bound.with_initial_masters(masters).start().await.unwrap();
-    let node = skein_master_planner::testing::node("n1");
-    let (id, description) = (NodeId::from_random(1), node.into());
-    let register = CommandKind::RegisterNode { id, description, incarnation: 1, replaces: None };
-    until("a cluster", async || master.store().snapshot().cluster_id()).await;
-    let command = skein_master_state::Command::by(Actor::Agent(id), register);
-    master.store().propose(command).await.unwrap().outcome.unwrap();
-    master.halt().await;
-    recover(&directory.path().join("data"), RecoverCause::OutdatedState).await.unwrap();
-    let master = Master::start(config).await.unwrap();
-    until("a leader", async || master.store().linearize().await.ok()).await;
-    let channel = Endpoint::from_shared(format!("http://{}", master.api_address())).unwrap().connect_lazy();
-    let mut nodes = v1::node_service_client::NodeServiceClient::new(channel);
-    for (force, validate_only, level) in [
-        (false, false, FeatureLevel::FOURTH),
-        (true, true, FeatureLevel::FOURTH),
-        (true, false, FeatureLevel::FIFTH),
-    ] {
-        let request =
-            v1::DeleteNodeRequest { node: "n1".to_owned(), force, validate_only, ..Default::default() };
-        assert_eq!(nodes.delete_node(request).await.is_ok(), force);
-        assert_eq!(master.store().snapshot().level(), level);
-    }
-    master.halt().await;
 }

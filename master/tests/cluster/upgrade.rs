@@ -4,9 +4,9 @@ use std::path::Path;
 
 use skein_master::server::{Master, MasterConfig, MasterHandle, joining::KeySource};
 use skein_master_consensus::store::{FatalHandler, MasterVersion};
+use skein_master_state::FeatureLevel;
 use skein_proto::v1::{
-    self, access_service_client::AccessServiceClient, cluster_service_client::ClusterServiceClient,
-    secret_service_client::SecretServiceClient, stack_service_client::StackServiceClient,
+    self, cluster_service_client::ClusterServiceClient, secret_service_client::SecretServiceClient,
 };
 use skein_security::ClusterKey;
 use tonic::{
@@ -27,14 +27,14 @@ fn config(folder: &Path, number: usize) -> MasterConfig {
     config
 }
 
-/// Starts three masters. The last one simulates an earlier version.
+/// Starts three masters. The last one simulates the last release.
 async fn start(folder: &Path) -> Vec<MasterHandle> {
     ClusterKey::generate().save(&folder.join("cluster.key")).unwrap();
     let mut bound = Vec::new();
     for number in 1..=3 {
         let mut config = config(folder, number);
         if number == LAST + 1 {
-            config.version = MasterVersion::default();
+            config.version = MasterVersion { version: "0.7.0".to_owned(), level: FeatureLevel::FLOOR };
         }
         bound.push(Master::bind(config).await.unwrap());
     }
@@ -57,21 +57,17 @@ async fn set_secret(channel: Channel) -> Result<(), Status> {
     SecretServiceClient::new(channel).set_secret(request).await.map(drop)
 }
 
-async fn set_user(channel: Channel) -> Result<(), Status> {
-    let user = v1::User { name: "ann".to_owned(), role: v1::Role::Admin.into(), ..Default::default() };
-    AccessServiceClient::new(channel).set_user(v1::SetUserRequest { user: Some(user) }).await.map(drop)
+async fn use_new_feature(channel: Channel) -> Result<(), Status> {
+    set_secret(channel).await
 }
 
 fn check_refusal(refused: &Status) {
-    assert_eq!(
-        refused.message(),
-        "this requires all masters to run 0.2 or newer; m3 runs an earlier version: upgrade it"
-    );
+    assert_eq!(refused.message(), "this requires all masters to run 0.8 or newer; m3 runs 0.7.0: upgrade it");
     assert_eq!(refused.code(), Code::FailedPrecondition);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_secrets_require_all_masters_to_be_upgraded() {
+async fn new_features_require_all_masters_to_be_upgraded() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let mut masters = start(folder).await;
@@ -86,11 +82,9 @@ async fn users_and_secrets_require_all_masters_to_be_upgraded() {
         })
         .await;
         for number in [1, 2] {
+            eventually(async || set_secret(root(folder, number)).await.ok()).await;
             let refused =
-                eventually(async || set_secret(root(folder, number)).await.err().filter(is_final)).await;
-            check_refusal(&refused);
-            let refused =
-                eventually(async || set_user(root(folder, number)).await.err().filter(is_final)).await;
+                eventually(async || use_new_feature(root(folder, number)).await.err().filter(is_final)).await;
             check_refusal(&refused);
         }
     }
@@ -99,21 +93,17 @@ async fn users_and_secrets_require_all_masters_to_be_upgraded() {
         cluster.get_status(v1::GetStatusRequest {}).await.unwrap().into_inner()
     };
     let mixed = status().await;
-    let deployment = v1::DeployStackRequest { stack: "shop".to_owned(), ..Default::default() };
-    let refused = StackServiceClient::new(root(folder, 1)).deploy_stack(deployment).await.unwrap_err();
-    assert!(is_final(&refused) && refused.message().contains("to run 0.4"), "{refused}");
-    assert_eq!((mixed.level, mixed.supported_level), (1, 7));
-    assert_eq!(mixed.upgrade_waits_for, "m3 runs an earlier version: upgrade it");
+    assert_eq!((mixed.level, mixed.supported_level), (7, 8));
+    assert_eq!(mixed.upgrade_waits_for, "m3 runs 0.7.0: upgrade it");
 
     let earlier = masters.remove(LAST);
     let (api_address, cluster_address) = (earlier.api_address(), earlier.cluster_address());
     earlier.stop().await;
     let upgraded = MasterConfig { api_address, cluster_address, ..config(folder, LAST + 1) };
     masters.push(Master::start(upgraded).await.unwrap());
-    eventually(async || set_secret(root(folder, 1)).await.ok()).await;
-    eventually(async || set_user(root(folder, 3)).await.ok()).await;
-    let upgraded = status().await;
-    assert_eq!((upgraded.level, upgraded.upgrade_waits_for), (7, String::new()));
+    eventually(async || (status().await.level == 8).then_some(())).await;
+    assert_eq!(status().await.upgrade_waits_for, "");
+    assert!(!use_new_feature(root(folder, 1)).await.is_err_and(|refused| is_final(&refused)));
     for master in masters {
         master.halt().await;
     }

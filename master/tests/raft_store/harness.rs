@@ -9,14 +9,14 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream};
-use skein_common::{NodeId, Resources, Revision, Timestamp, node::NodeDescription};
+use skein_common::{ClusterId, NodeId, Resources, Revision, Timestamp, node::NodeDescription};
 use skein_master::server::serve_raft;
 use skein_master_consensus::{
     raft::{directory_stamp, identity::FormationId},
     store::{FatalHandler, MemberNode, RaftTiming, Role, Store, StoreOptions},
 };
 use skein_master_state::{
-    ClusterState, Command, CommandKind,
+    ClusterState, Command, CommandKind, FeatureLevel,
     command::{Actor, RequestKey},
 };
 use tempfile::TempDir;
@@ -109,6 +109,24 @@ impl StoreTestCluster {
 
     /// Starts `count` initial masters and waits until they have a leader.
     pub async fn start_with(count: usize, configure: fn(&mut StoreOptions)) -> Self {
+        let cluster = Self::start_unformed(count, configure).await;
+        cluster.form(FeatureLevel::NEWEST).await;
+        cluster
+    }
+
+    /// Commits the first command of a cluster.
+    pub async fn form(&self, level: FeatureLevel) {
+        let kind = CommandKind::FormCluster { id: ClusterId::from_random(1), level, routed: false };
+        let form = async || {
+            self.store(self.leader().await).propose(Command::by(Actor::User, kind.clone())).await.ok()
+        };
+        retry_until_some("the formation", form).await;
+        for node in 0..self.nodes.len() {
+            self.until(node, |state| state.cluster_id().is_some()).await;
+        }
+    }
+
+    pub async fn start_unformed(count: usize, configure: fn(&mut StoreOptions)) -> Self {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_test_writer()
@@ -150,17 +168,21 @@ impl StoreTestCluster {
         inside
     }
 
-    async fn open(&mut self, node: usize, listener: TcpListener, initial: Vec<MemberNode>) {
-        let place = &mut self.nodes[node];
+    pub fn options(&self, node: usize, initial: Vec<MemberNode>) -> StoreOptions {
+        let place = &self.nodes[node];
         let mut options = StoreOptions::new(place.folder.path(), place.member.clone(), initial);
         let fatal = place.fatal.clone();
         options.fatal = FatalHandler::new(move |reason| fatal.lock().unwrap().push(reason.to_owned()));
         options.timing = calm();
         (self.configure)(&mut options);
-        let store = Store::open(options).await.unwrap();
+        options
+    }
+
+    async fn open(&mut self, node: usize, listener: TcpListener, initial: Vec<MemberNode>) {
+        let store = Store::open(self.options(node, initial)).await.unwrap();
         let stop = CancellationToken::new();
         let served = serve_raft(store.clone(), listener, stop.clone());
-        place.running = Some(Running { store, stop, served });
+        self.nodes[node].running = Some(Running { store, stop, served });
     }
 
     /// Adds a master that waits to be added.

@@ -1,5 +1,5 @@
 # The model moved a replica to its restored copy, although the original had returned and the restore was canceled.
-{"seed":832,"nodes":4,"conditions":{"shares_machines":false,"hostile_network":false,"backups_in_cluster":false,"has_entry_point":false,"first_level":4},"reaches":["InstancesArePlaced"]}
+{"seed":832,"nodes":4,"conditions":{"shares_machines":false,"hostile_network":false,"backups_in_cluster":false,"has_entry_point":false,"first_level":7},"reaches":["InstancesArePlaced"]}
 [{"Pool":3},40]
 [{"Deploy":{"name":"db","replicas":1,"storage":"SharedVolume","route":false,"reservation":false,"probe":true,"stops_for_backups":false}},0]
 [{"Compose":[{"version":0,"database":"Directory","media":"Directory","workers":0,"is_second":false,"is_renamed":false,"crashes":false,"is_on_node":true},{"Up":{"with_tools":false,"accepts_change":false}}]},40]

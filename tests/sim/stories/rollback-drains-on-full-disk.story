@@ -1,4 +1,4 @@
-{"seed":1662,"nodes":3,"conditions":{"shares_machines":true,"hostile_network":false,"first_level":5},"reaches":["DaysPassed"]}
+{"seed":1662,"nodes":3,"conditions":{"shares_machines":true,"hostile_network":false,"first_level":7},"reaches":["DaysPassed"]}
 [{"Deploy":{"name":"worker","replicas":3,"storage":null,"route":false,"reservation":false,"probe":false,"stops_for_backups":false}},0]
 ["Upgrade",0]
 [{"Deploy":{"name":"wiki","replicas":1,"storage":"SharedVolume","route":false,"reservation":false,"probe":false,"stops_for_backups":false}},0]

@@ -149,14 +149,8 @@ impl SnapshotDirectory {
 fn write_file(path: &Path, coverage: &SnapshotCoverage, state: &ClusterState) -> io::Result<()> {
     let file = OpenOptions::new().create(true).truncate(true).write(true).open(path)?;
     let mut out = BufWriter::new(file);
-    let header = match state.level() {
-        FeatureLevel::FIRST => codec::encode(FrameKind::SnapshotFile, coverage),
-        level => {
-            let coverage = coverage.clone();
-            codec::encode(FrameKind::SnapshotFileOfLevel, &CoverageOfLevel { coverage, level })
-        }
-    };
-    let header = header.map_err(io::Error::other)?;
+    let header = CoverageOfLevel { coverage: coverage.clone(), level: state.level() };
+    let header = codec::encode(FrameKind::SnapshotFileOfLevel, &header).map_err(io::Error::other)?;
     out.write_all(&MAGIC)?;
     out.write_all(&u32::try_from(header.len()).map_err(io::Error::other)?.to_le_bytes())?;
     out.write_all(&header)?;

@@ -9,7 +9,10 @@
 use std::{
     io,
     path::PathBuf,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -56,6 +59,8 @@ pub struct PublishedState {
     pub commands: Arc<CommandMeter>,
     pub compared: ComparedState,
     pub inherited: InheritedState,
+    /// The entry with which this process has raised an earlier release's state to the floor; 0 if there was none.
+    pub migrated_at: Arc<AtomicU64>,
 }
 
 /// The snapshot on disk: what it covers, and its path.
@@ -76,6 +81,7 @@ pub struct StateMachine {
     commands: Arc<CommandMeter>,
     compared: ComparedState,
     inherited: InheritedState,
+    migrated_at: Arc<AtomicU64>,
 }
 
 /// Responses and changes for applied entries that have not been published yet.
@@ -121,20 +127,18 @@ impl StateMachine {
             commands: Arc::default(),
             compared: ComparedState::default(),
             inherited: InheritedState::default(),
+            migrated_at: Arc::default(),
         };
-        let inherited = machine.inherited.clone();
-        let (commands, compared) = (machine.commands.clone(), machine.compared.clone());
-        Ok((
-            machine,
-            PublishedState {
-                state: published,
-                applied: applied_receiver,
-                feed,
-                commands,
-                compared,
-                inherited,
-            },
-        ))
+        let published = PublishedState {
+            state: published,
+            applied: applied_receiver,
+            feed,
+            commands: machine.commands.clone(),
+            compared: machine.compared.clone(),
+            inherited: machine.inherited.clone(),
+            migrated_at: machine.migrated_at.clone(),
+        };
+        Ok((machine, published))
     }
 
     fn apply_entry(&mut self, entry: Entry, pending: &mut UnpublishedResults) -> io::Result<ApplyResponse> {
@@ -161,7 +165,11 @@ impl StateMachine {
                     io::Error::new(io::ErrorKind::InvalidData, reason)
                 })?;
                 self.check_level(&command)?;
+                let needed_migration = self.state.needs_migration();
                 let applied = self.state.apply(Revision(index), &command);
+                if needed_migration && !self.state.needs_migration() {
+                    self.migrated_at.store(index, Ordering::Relaxed);
+                }
                 self.commands.count(&command.actor, applied.outcome.is_ok());
                 if matches!(command.kind, CommandKind::CompareStates { .. }) {
                     self.compared.keep(&self.state);

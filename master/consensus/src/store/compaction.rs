@@ -4,7 +4,13 @@
 //! Invariant: only entries covered by a snapshot are purged. The most recent entries are kept, so that a master that
 //! was briefly offline can catch up from the log.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{MissedTickBehavior, interval};
@@ -19,6 +25,7 @@ pub(super) struct LogCompactor {
     pub raft: Raft,
     pub log: LogReader,
     pub snapshots: SnapshotDirectory,
+    pub migrated_at: Arc<AtomicU64>,
     pub timing: RaftTiming,
 }
 
@@ -63,12 +70,13 @@ impl LogCompactor {
             (metrics.snapshot.map(|id| id.index), metrics.purged.map(|id| id.index))
         };
         let since_snapshot = self.log.bytes_from(snapshot.map_or(0, |index| index + 1));
-        if since_snapshot > self.timing.snapshot_bytes {
-            let held = CompactionSizes { since_snapshot, snapshot_bytes: self.snapshots.newest_bytes() };
-            if held.needs_snapshot(self.timing.snapshot_bytes) {
-                // openraft ignores this if a snapshot is already being taken.
-                self.raft.trigger().snapshot().await.ok()?;
-            }
+        let is_large = since_snapshot > self.timing.snapshot_bytes
+            && CompactionSizes { since_snapshot, snapshot_bytes: self.snapshots.newest_bytes() }
+                .needs_snapshot(self.timing.snapshot_bytes);
+        // Without a snapshot, every start would replay the log under the rules of earlier releases.
+        if is_large || snapshot.unwrap_or(0) < self.migrated_at.load(Ordering::Relaxed) {
+            // openraft ignores this if a snapshot is already being taken.
+            self.raft.trigger().snapshot().await.ok()?;
         }
         let first_kept = self.log.newest_within(self.timing.keep_bytes);
         let upto = first_kept.checked_sub(1).zip(snapshot).map(|(before, snapshot)| before.min(snapshot));

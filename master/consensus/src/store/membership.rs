@@ -15,6 +15,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver as _,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
+use skein_master_state::FeatureLevel;
 use skein_proto::v1::{self, change_members_request::Change as Wire};
 use tokio::time::Instant;
 use tonic::Request;
@@ -241,10 +242,7 @@ impl StoreInner {
 
     /// Rejects a new master that does not support the cluster's commands, because it would exit on them.
     async fn check_version(&self, name: &str, peer: &Peer) -> Result<(), MembershipError> {
-        let needed = self.published.state.load().level();
-        if needed.is_first() {
-            return Ok(());
-        }
+        let needed = self.published.state.load().level().max(FeatureLevel::FLOOR);
         match peer.version().await {
             Some(version) if version.level < needed => Err(MembershipError::Refused(format!(
                 "{name} runs {version}, and this cluster needs {} or newer: upgrade {name} first",

@@ -41,11 +41,24 @@ pub enum ReadError {
     },
     #[error("this master has applied the log up to {applied}, but the leader is at {index}")]
     Lagging { applied: Revision, index: u64 },
+    #[error("the state of an earlier release is not migrated until a majority of the masters is upgraded")]
+    Migrating,
 }
 
 impl Store {
     /// Waits until the local state is at least as new as everything that was acknowledged before the call.
     pub fn linearize(&self) -> BoxFuture<'_, Result<Revision, ReadError>> {
+        Box::pin(async move {
+            let revision = self.catch_up().await?;
+            if !self.0.published.state.load().needs_migration() {
+                return Ok(revision);
+            }
+            if self.reaches_floor().await { Ok(*self.changed().borrow()) } else { Err(ReadError::Migrating) }
+        })
+    }
+
+    /// Like [`Self::linearize`], but at any feature level.
+    pub(super) fn catch_up(&self) -> BoxFuture<'_, Result<Revision, ReadError>> {
         Box::pin(async move {
             let inner = &*self.0;
             let began = Instant::now();

@@ -31,7 +31,7 @@ pub struct Member {
     pub state_differs: bool,
     /// The round-trip time of a heartbeat. Only the leader knows this.
     pub round_trip: Option<Duration>,
-    /// `None` = unknown, as under a leader before version 0.7.
+    /// `None` = unknown.
     pub health: Option<MemberHealth>,
 }
 

@@ -12,7 +12,7 @@ use futures_util::{future::BoxFuture, future::join_all};
 use skein_master_state::{Command, FeatureLevel, command::required_level};
 use tokio::time::timeout;
 
-use super::{ProposeError, Store, StoreInner, UpgradeBlocker, propose::LEADER_TIMEOUT};
+use super::{ProposeError, Role, Store, StoreInner, UpgradeBlocker};
 use crate::raft::version::MasterVersion;
 
 /// Timeout for querying a master's version. `skein cluster status` waits one second in total.
@@ -22,6 +22,7 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(600);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberVersion {
     pub name: String,
+    pub is_voter: bool,
     /// `None` if the member is unreachable.
     pub version: Option<MasterVersion>,
 }
@@ -58,7 +59,7 @@ impl Store {
             let members = self.status().members;
             let asked = members.into_iter().map(async |member| {
                 let version = self.0.version_of(member.id).await;
-                MemberVersion { name: member.name, version }
+                MemberVersion { name: member.name, is_voter: member.role == Role::Voter, version }
             });
             join_all(asked).await
         })
@@ -87,19 +88,18 @@ impl Store {
 
     /// Rejects a request whose commands would be rejected, before they are known.
     pub async fn require(&self, level: FeatureLevel) -> Result<(), ProposeError> {
-        if self.snapshot().level() < level {
-            // A new cluster gets its level when it is formed.
-            self.0.formed().await;
+        if self.0.published.state.load().level() >= level {
+            return Ok(());
         }
-        if self.snapshot().level() < level {
-            return Err(self.needs_upgrade(level).await);
+        if !self.reaches_floor().await {
+            let leader = self.0.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone());
+            return Err(ProposeError::NoLeader { leader });
         }
-        Ok(())
-    }
-
-    async fn needs_upgrade(&self, needed: FeatureLevel) -> ProposeError {
-        let obstacle = obstacle(&self.versions().await, needed, self.0.upgrade_delay);
-        ProposeError::NeedsUpgrade { version: needed.version(), obstacle }
+        if self.snapshot().level() >= level {
+            return Ok(());
+        }
+        let obstacle = obstacle(&self.versions().await, level, self.0.upgrade_delay);
+        Err(ProposeError::NeedsUpgrade { version: level.version(), obstacle })
     }
 }
 
@@ -110,13 +110,6 @@ impl StoreInner {
         }
         timeout(ANSWER_WITHIN, self.peer(member)?.version()).await.ok()?
     }
-
-    /// Waits briefly until the cluster is formed.
-    async fn formed(&self) {
-        let mut applied = self.published.applied.clone();
-        let is_formed = applied.wait_for(|_| self.published.state.load().cluster_id().is_some());
-        let _ = timeout(LEADER_TIMEOUT, is_formed).await;
-    }
 }
 
 #[cfg(test)]
@@ -125,10 +118,10 @@ mod tests {
 
     #[test]
     fn upgrade_blocker_message_includes_master_and_remedy() {
-        let newest = || Some(MasterVersion { version: "0.2.0".to_owned(), level: FeatureLevel::SECOND });
-        let earlier = || Some(MasterVersion::default());
+        let newest = || Some(MasterVersion { version: "0.8.0".to_owned(), level: FeatureLevel::EIGHTH });
+        let earlier = || Some(MasterVersion { version: "0.7.0".to_owned(), level: FeatureLevel::SEVENTH });
         let cases = [
-            ([newest(), earlier(), None], "m2 runs an earlier version: upgrade it"),
+            ([newest(), earlier(), None], "m2 runs 0.7.0: upgrade it"),
             (
                 [newest(), newest(), None],
                 "m3 is unreachable: start it, or remove it with skein cluster remove-master m3",
@@ -141,8 +134,9 @@ mod tests {
         ];
         for (versions, expected) in cases {
             let members = ["m1", "m2", "m3"].map(str::to_owned).into_iter().zip(versions);
-            let members: Vec<_> = members.map(|(name, version)| MemberVersion { name, version }).collect();
-            let found = obstacle(&members, FeatureLevel::SECOND, Duration::from_mins(10));
+            let members: Vec<_> =
+                members.map(|(name, version)| MemberVersion { name, is_voter: true, version }).collect();
+            let found = obstacle(&members, FeatureLevel::EIGHTH, Duration::from_mins(10));
             assert_eq!(found.to_string(), expected);
         }
     }

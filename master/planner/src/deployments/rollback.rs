@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::service::{ServiceSpec, lost_access_rules};
 use skein_master_state::{
-    Capability, ClusterState, Rejection,
+    ClusterState, Rejection,
     command::{ObjectKind, Precondition},
     state::completions::may_be_one_shot,
     workloads::deployments::{
@@ -49,7 +49,7 @@ fn undone_services<'a>(
     let later: Vec<_> =
         state.deployments(&target.stack).iter().filter(|one| one.number > target.number).collect();
     let is_trimmed = target.number + later.len() as u64 != failed.number;
-    if is_trimmed || !state.supports(Capability::SelectiveRollbacks) {
+    if is_trimmed {
         return None;
     }
     let names = |one: &'a Deployment| {
@@ -117,17 +117,13 @@ fn is_converted_one_shot(state: &ClusterState, recorded: &ServiceSpec) -> bool {
     let converts = |job: &ServiceSpec, other: &ServiceSpec| {
         job.mode.is_job() && (may_be_one_shot(other) || other.replicas() == Some(0))
     };
-    let current = state
-        .service_by_name(&recorded.name)
-        .filter(|one| !one.deleting && state.supports(Capability::SelectiveRollbacks));
+    let current = state.service_by_name(&recorded.name).filter(|one| !one.deleting);
     current.is_some_and(|one| converts(&one.spec, recorded) || converts(recorded, &one.spec))
 }
 
 /// Whether a replicated service has become global since, or the reverse. Its earlier version runs in either mode.
 fn keeps_its_mode(state: &ClusterState, recorded: &ServiceSpec) -> bool {
-    let current = state
-        .service_by_name(&recorded.name)
-        .filter(|one| !one.deleting && state.supports(Capability::SelectiveRollbacks));
+    let current = state.service_by_name(&recorded.name).filter(|one| !one.deleting);
     current.is_some_and(|one| {
         let (now, then) = (one.spec.mode, recorded.mode);
         !now.is_job() && !then.is_job() && now.is_per_node() != then.is_per_node()

@@ -8,7 +8,6 @@ use skein_common::{
     service::{Generation, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
-    Capability,
     state::{ClusterState, Service, completions::may_be_one_shot},
     workloads::command_runs::RunPurpose,
 };
@@ -196,8 +195,7 @@ pub(crate) fn waits_for_lost_node(state: &ClusterState, instance: &Instance) -> 
         return false;
     };
     let node = instance.node.and_then(|node| state.node(node));
-    state.supports(Capability::RunOnce)
-        && instance.desired == DesiredState::Run
+    instance.desired == DesiredState::Run
         && runs_once(service, own)
         && !matches!(service.purpose, Some(RunPurpose::PreStart { .. }))
         && node.is_some_and(|node| state.drained_by(node) != Some(DrainedBy::User))

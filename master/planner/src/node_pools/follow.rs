@@ -17,7 +17,6 @@ use skein_common::{
     pool::{PROVIDER_ID_LABEL, Pool, PoolNode, PoolPace, PoolPhase, Retirement},
 };
 use skein_master_state::{
-    Capability,
     command::{PoolChange, PoolStep},
     state::ClusterState,
 };
@@ -264,9 +263,7 @@ fn next(
             let returning = PoolNode { asked_at: record.phase_at, ..record.clone() };
             let (change, reason) = arrival(state, pool, &returning, listing, false, now)?;
             // The provider has not failed, so the replacement needs no backoff.
-            let is_over = change == PoolChange::GiveUp
-                && state.supports(Capability::PoolUpkeep)
-                && is_permitted(state, pool, record, &change, now);
+            let is_over = change == PoolChange::GiveUp && is_permitted(state, pool, record, &change, now);
             Some(if is_over { (PoolChange::Discard, REMOVED.to_owned()) } else { (change, reason) })
         }
         PoolPhase::Joined => None,

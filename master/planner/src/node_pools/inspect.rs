@@ -13,7 +13,7 @@ use skein_common::{
     pool::{MeasuredMachine, NodeTemplate, Pool, PoolNode, PoolPhase, Retirement},
 };
 use skein_master_state::{
-    Capability, ClusterState,
+    ClusterState,
     command::{PoolChange, PoolStep},
 };
 
@@ -117,7 +117,7 @@ pub(super) fn suspects(
     now: Timestamp,
 ) -> Suspects {
     let (mut found, unplaced) = (Suspects::new(), trial.unplaced().len());
-    for pool in state.pools().filter(|_| state.supports(Capability::PoolUpkeep)) {
+    for pool in state.pools() {
         let Some(template) = trial::template(pool, listings, now) else { continue };
         for (record, node) in joined(state, pool) {
             let is_unused = (node.liveness, node.availability) == (Liveness::Ready, Availability::Active)

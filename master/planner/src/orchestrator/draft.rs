@@ -15,7 +15,6 @@ use skein_common::{
     service::Generation,
 };
 use skein_master_state::{
-    Capability,
     command::{
         DependencyRelease, DesiredChange, JobStep, NewInstance, Plan, RebalanceStep, RolloutStep,
         ScheduleStep,
@@ -159,7 +158,6 @@ impl<'a> PlanDraft<'a> {
     pub(super) fn note_retired(&mut self, service: &Service) {
         let state = self.state;
         if !service.spec.stack().is_empty()
-            && state.supports(Capability::RevivedServices)
             && state.instances_of(service.id).any(|one| self.changed.contains(&one.id))
         {
             self.plan.retired.push(service.id);
@@ -229,8 +227,7 @@ impl<'a> PlanDraft<'a> {
         if !instance.lost && !self.is_full(self.plan.desire.len()) {
             self.changed.insert(instance.id);
             self.lost.insert(instance.id);
-            let may_return = self.state.supports(Capability::ReturningInstances)
-                && instance.is_live()
+            let may_return = instance.is_live()
                 && self
                     .state
                     .service(instance.service)

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use skein_common::{NodeId, node::Liveness};
-use skein_master_state::Capability;
 
 use super::{StorageAdmission, StorageSurvey};
 
@@ -13,7 +12,7 @@ impl StorageAdmission<'_> {
     /// The device files that the nodes are asked about.
     #[must_use]
     pub fn devices(self) -> BTreeSet<String> {
-        let services = self.services().filter(|_| self.after.supports(Capability::DeviceLookup));
+        let services = self.services();
         services.flat_map(|service| service.spec.host_devices()).map(str::to_owned).collect()
     }
 

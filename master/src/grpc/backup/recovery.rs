@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use skein_master_state::{
-    Capability, ClusterState, Command, CommandKind, Rejection,
+    ClusterState, Command, CommandKind, Rejection,
     command::{Actor, Precondition},
     recovery::{RecoveryAction, RecoveryComparison, RecoveryDifference, late_nodes, skipped_runs},
 };
@@ -14,7 +14,6 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use crate::{
-    controllers::upgrade::common_level,
     grpc::{
         Api, RpcResult,
         request::{forward_to_leader::on_leader, read, write::RequestValidator},
@@ -59,10 +58,7 @@ impl Api {
         }
         let findings = findings(&state, &compared);
         let write = RequestValidator::default().write(String::new(), false, &()).map_err(CallError::from)?;
-        // The backup may be from a version that cannot record which machines are unverified, or moved volumes.
-        if compared.moves_volumes() || state.pools().any(|pool| !pool.spec.provider.is_static()) {
-            self.enable_recovery_safeguards().await?;
-        }
+
         if let Some(plan) = skipped_runs(&state, self.store.now()) {
             let skip = Command::by(Actor::Controller("recovery".to_owned()), CommandKind::Plan(plan));
             let committed = self.store.propose(skip).await.map_err(CallError::from)?;
@@ -70,20 +66,6 @@ impl Api {
         }
         write.run(&self.store, CommandKind::Recovery(compared.finish())).await?;
         Ok(Response::new(v1::FinishRecoveryResponse { findings }))
-    }
-
-    /// During a recovery from an earlier version's backup, raises the feature level without the usual delay.
-    pub(in crate::grpc) async fn enable_recovery_safeguards(&self) -> Result<(), CallError> {
-        let (state, level) = (self.store.snapshot(), Capability::RecoverySafeguards.level());
-        if state.recovery().is_some()
-            && state.level() < level
-            && common_level(&self.store.versions().await) >= level
-        {
-            let raise =
-                Command::by(Actor::Controller("upgrade".to_owned()), CommandKind::RaiseLevel { level });
-            self.store.propose(raise).await?;
-        }
-        Ok(())
     }
 
     /// Compares the latest state with the agents' instances. Unless a recovery is open, there are no differences.

@@ -146,7 +146,7 @@ pub fn run_one_off(wire: v1::RunOneOffRequest) -> DecodeResult<(String, Arc<OneO
         ..
     } = wire;
     let mut checks = RequestValidator::default();
-    // An older master would ignore the spec, and run the command with the deployed one.
+
     if spec.is_some() && !service.is_empty() {
         checks.add("service", "must be empty if spec is set");
     }
@@ -167,7 +167,7 @@ pub fn restart_instance(wire: v1::RestartInstanceRequest) -> DecodeResult<(Strin
     let mut checks = RequestValidator::default();
     let service = checks.reference("service", wire.service);
     let instance = checks.reference("instance", wire.instance);
-    // Masters before 0.7 fingerprint the parsed ID, and may have received the first attempt.
+    // The fingerprint is stored, so a retry needs the same one on masters of every version.
     let write = match instance.parse::<InstanceId>() {
         Ok(id) => {
             checks.write(wire.request_id, wire.validate_only, &("restart_instance", &service, Some(id)))

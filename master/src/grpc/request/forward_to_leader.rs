@@ -253,7 +253,7 @@ pub fn caller(headers: &HeaderMap) -> Option<Caller> {
     serde_json::from_slice(headers.get(CALLER)?.as_bytes()).ok()
 }
 
-/// Where a forwarded call entered the cluster. Masters of version 0.2 do not send this.
+/// Where a forwarded call entered the cluster.
 #[must_use]
 pub fn origin(headers: &HeaderMap) -> Option<CallOrigin> {
     serde_json::from_slice(headers.get(ORIGIN)?.as_bytes()).ok()

@@ -19,14 +19,14 @@ use skein_common::{
 };
 use skein_master_consensus::{raft::fnv1a, store::Store};
 use skein_master_state::{
-    Capability, ClusterState, Command, CommandKind, CommandOutcome, Rejection, authorization,
+    ClusterState, Command, CommandKind, CommandOutcome, Rejection, authorization,
     command::{Actor, Precondition, RequestKey},
     state::RecordedRequest,
 };
 use skein_proto::v1;
 
 use super::{audit_details, etag, read, reserved};
-use crate::{current_call, grpc::response::view::parse_etag, legacy, status::CallError};
+use crate::{current_call, grpc::response::view::parse_etag, status::CallError};
 
 /// Maximum encoded size of a service spec.
 pub const MAX_SPEC_BYTES: usize = 2 * 1024 * 1024;
@@ -125,20 +125,16 @@ impl RequestValidator {
         }
         let request =
             (!request_id.is_empty()).then(|| RequestKey { id: request_id, fingerprint: fingerprint(body) });
-        let request = match (current_call::caller(), current_call::state()) {
-            (Caller::User(user), Some(state)) => request.map(|key| key_of_user(&state, &user.name, key)),
+        let request = match current_call::caller() {
+            Caller::User(user) => request.map(|key| key_of_user(&user.name, key)),
             _ => request,
         };
         self.found.into_result(WriteOptions { request, validate_only })
     }
 }
 
-/// Gives each user separate request IDs. A master of version 0.4 does not, and may have received the first attempt.
-fn key_of_user(state: &ClusterState, user: &str, key: RequestKey) -> RequestKey {
-    let is_retry = state.request(&key.id).is_some_and(|recorded| recorded.fingerprint == key.fingerprint);
-    if is_retry || !state.supports(Capability::RequestScopes) {
-        return key;
-    }
+/// Gives each user separate request IDs.
+fn key_of_user(user: &str, key: RequestKey) -> RequestKey {
     RequestKey { id: format!("{}\u{1f}@{user}", key.id), ..key }
 }
 
@@ -152,9 +148,7 @@ pub fn drop_host_access(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
 /// Removes what the cluster does not allow or use from a spec. `state` must be current.
 pub fn adapt_to_cluster(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
     drop_host_access(state, spec);
-    if legacy::ignores_tmpfs_flags(state, spec) {
-        Arc::make_mut(spec).container.clear_tmpfs_flags();
-    }
+
     // Files that were accepted with host ports then need no new permission, and the switch to routed networks activates
     // nothing that was not authorized.
     if !spec.networking.is_default() && state.network_mode() == NetworkMode::HostPorts {
@@ -436,8 +430,6 @@ pub async fn wait_applied(store: &Store, revision: Revision) -> Result<(), CallE
 
 #[cfg(test)]
 mod tests {
-    use skein_common::ClusterId;
-    use skein_master_state::{FeatureLevel, testing::Cluster};
 
     use super::*;
 
@@ -465,14 +457,9 @@ mod tests {
     }
 
     #[test]
-    fn users_have_separate_request_ids_after_the_upgrade() {
-        let mut cluster = Cluster::new(0);
-        let key = |fingerprint| RequestKey { id: "release".to_owned(), fingerprint };
-        assert_eq!(key_of_user(&cluster.state, "shop", key(1)), key(1));
-        let (id, level) = (ClusterId::from_random(1), FeatureLevel::NEWEST);
-        cluster.apply_as(Some(key(1)), CommandKind::FormCluster { id, level, routed: false });
-        assert_eq!(key_of_user(&cluster.state, "shop", key(1)), key(1), "a retry across the upgrade");
-        let [shop, blog] = ["shop", "blog"].map(|user| key_of_user(&cluster.state, user, key(2)).id);
+    fn users_have_separate_request_ids() {
+        let key = || RequestKey { id: "release".to_owned(), fingerprint: 1 };
+        let [shop, blog] = ["shop", "blog"].map(|user| key_of_user(user, key()).id);
         assert_ne!(shop, blog);
     }
 

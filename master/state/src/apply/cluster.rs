@@ -10,10 +10,7 @@ use skein_common::{
     event::{EventReason, EventSeverity, EventSubject},
 };
 
-use super::{
-    ApplyCommandResult, ApplyContext, access::owners, check_etag, instances::node_data,
-    workloads::completions,
-};
+use super::{ApplyCommandResult, ApplyContext, check_etag, migrate};
 use crate::{
     capability::Capability,
     command::{CommandOutcome, ObjectKind},
@@ -61,41 +58,10 @@ pub(super) fn form(
     Ok(CommandOutcome::Cluster(id))
 }
 
-/// Sets a higher level, and derives the records of the capabilities that it adds.
-fn upgrade(step: &mut ApplyContext<'_>, level: FeatureLevel) {
-    let before = step.state.level;
-    let gains = |capability| level.supports(capability) && !before.supports(capability);
-    if gains(Capability::VolumeRelease) {
-        // The agents have deleted these volumes.
-        step.state.forget_expired_data();
-    }
-    step.state.level = level;
-    if gains(Capability::DataRecords) {
-        step.state.record_existing_volumes();
-        for instance in step.state.clone().instances().filter(|instance| instance.is_live()) {
-            node_data::record(step, instance);
-        }
-    }
-    step.state.mark_legacy_services(before);
-    if gains(Capability::VolumeRelease) {
-        step.state.release_orphaned_volumes();
-    }
-    if gains(Capability::DeployedFiles) {
-        step.state.mark_deployed_configs();
-    }
-    if gains(Capability::Completions) {
-        completions::record_all(step);
-        for (spec, has_completed) in step.state.replaced_one_shots() {
-            completions::set_version(step.state, &spec, has_completed);
-        }
-    }
-    owners::derive(step.state);
-}
-
 /// The level never decreases.
 pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> ApplyCommandResult {
     if level > step.state.level {
-        upgrade(step, level);
+        migrate::raise(step, level);
         let message =
             format!("all masters run version {} or later: its features are enabled", level.version());
         step.event(EventSeverity::Info, EventReason::UpgradeCompleted, EventSubject::Cluster, message);
@@ -122,7 +88,7 @@ fn readdress(step: &mut ApplyContext<'_>) {
     moved.into_iter().for_each(|service| step.put_service(service));
 }
 
-/// Fills in the settings that an older client omits, because it must not reset what it does not know.
+/// Fills in the settings that a client omits, because it must not reset what it does not know.
 fn with_kept_settings(mut new: ClusterConfig, old: &ClusterConfig) -> ClusterConfig {
     fn keep<T: Clone>(new: &mut Option<T>, old: Option<&T>) {
         *new = new.take().or_else(|| old.cloned());

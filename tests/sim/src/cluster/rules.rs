@@ -16,7 +16,7 @@ use skein_common::{
     },
 };
 use skein_master_state::{
-    Capability, ClusterState,
+    ClusterState,
     command::Plan,
     state::{Service, Wait},
     workloads::command_runs::RunPurpose,
@@ -182,7 +182,7 @@ pub fn node_of_lost_run(
     generation: Generation,
 ) -> Option<&Node> {
     let is_step = matches!(state.service(id)?.purpose, Some(RunPurpose::PreStart { .. }));
-    state.instances_in(id, slot).filter(|_| state.supports(Capability::RunOnce) && !is_step).find_map(|old| {
+    state.instances_in(id, slot).filter(|_| !is_step).find_map(|old| {
         let spec = state.spec_of(old).filter(|spec| runs_once(spec))?;
         let is_same = old.generation == generation || !spec.mode.is_job() && state.is_current(old);
         let node = state.node(old.occupies()?)?;

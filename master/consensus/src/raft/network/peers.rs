@@ -53,7 +53,7 @@ pub const REMOVED: &str = "this master has been removed from the cluster";
 pub const CLOCK_KEY: &str = "skein-clock";
 /// The longest round-trip time that the leader measures, in milliseconds. Sent with its heartbeats.
 const ROUND_TRIP_KEY: &str = "skein-round-trip";
-/// The leader's [`HealthAssessment`]. Sent with its heartbeats since version 0.7.
+/// The leader's [`HealthAssessment`]. It is sent with its heartbeats.
 const HEALTH_KEY: &str = "skein-health";
 
 /// Largest message between masters: a replication message is kept near 2 MiB, but one command may
@@ -273,7 +273,7 @@ impl Peers {
         }
     }
 
-    /// Stores the measurement that comes with a heartbeat. Leaders of version 0.2 send none.
+    /// Stores the measurement that comes with a heartbeat.
     pub fn read_round_trip(&self, metadata: &MetadataMap) {
         if let Some(ms) =
             metadata.get(ROUND_TRIP_KEY).and_then(|value| value.to_str().ok()?.parse::<u16>().ok())
@@ -449,20 +449,15 @@ impl Peer {
         self.send_status_probe().await.ok().map(|answer| answer.version)
     }
 
-    /// Queries where the peer's log ends; `None` if it is unreachable. Earlier versions report an upper bound.
+    /// Queries where the peer's log ends; `None` if it is unreachable.
     pub async fn last_position(&self) -> Option<codec::LogPosition> {
         let reply = self.send_status_probe().await.ok()?;
-        Some(reply.last_entry.or(reply.last).unwrap_or_default())
+        Some(reply.last_entry.unwrap_or_default())
     }
 
     /// Queries whether the peer has data; `None` if it is unreachable.
     pub async fn query_log_status(&self) -> Option<LogStatus> {
-        let voted = match self.send_status_probe().await {
-            Ok(voted) => voted,
-            // A leader of an earlier version returns this to a master that is not a member.
-            Err(status) if status.code() == tonic::Code::PermissionDenied => return Some(LogStatus::HasData),
-            Err(_) => return None,
-        };
+        let voted = self.send_status_probe().await.ok()?;
         // Entry 0 is the bootstrap entry.
         Some(match voted.last {
             Some(last) if last.index > 0 => LogStatus::HasData,

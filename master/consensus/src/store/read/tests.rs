@@ -47,7 +47,8 @@ async fn delayed_acknowledgements_do_not_let_a_deposed_leader_serve_a_read() {
 
     // Both followers store a command, but a partition delays their responses. They elect another leader.
     let writer = store.clone();
-    let command = Command::by(Actor::User, CommandKind::Observe { reports: Vec::new() });
+    let command =
+        Command::by(Actor::User, CommandKind::RaiseLevel { level: skein_master_state::FeatureLevel::FLOOR });
     tokio::spawn(async move { writer.propose(command).await });
     let early = next(&mut at_second, PendingAppend::has_command).await;
     let late = next(&mut at_third, PendingAppend::has_command).await;
@@ -128,7 +129,7 @@ struct ScriptedFollower {
 
 fn grant(request: &[u8]) -> Bytes {
     let request: VoteMessage = codec::decode(FrameKind::Vote, request).unwrap();
-    let (vote, granted, version) = (request.vote, !request.is_status_probe(), MasterVersion::default());
+    let (vote, granted, version) = (request.vote, !request.is_status_probe(), MasterVersion::of_this_build());
     let reply = VoteReply { vote, granted, last: None, takes_part: None, version, last_entry: None };
     codec::encode(FrameKind::Voted, &reply).unwrap().into()
 }

@@ -10,7 +10,7 @@ use skein_common::{
     service::ServiceSpec,
 };
 use skein_master_state::{
-    AppliedCommand, Capability, ClusterState, Command, CommandKind,
+    AppliedCommand, ClusterState, Command, CommandKind,
     command::{LivenessChange, RecoveryCommand},
     drain, invariant,
     state::{Service, StateChange},
@@ -250,11 +250,10 @@ fn was_rolled_back(state: &ClusterState, service: &Service, acknowledged: &Servi
     is_rollback && is_number && same.any(|kept| is_same(&kept, acknowledged))
 }
 
-/// A new service sees its clients from version 0.6 on, and no upgrade, deployment or rollback changes what it sees.
+/// A new service sees its clients, and no upgrade, deployment or rollback changes what it sees.
 fn changed_client_addresses(before: &ClusterState, after: &ClusterState) -> Option<String> {
-    let is_new_default = after.supports(Capability::ClientAddresses);
     let changed = after.services().filter(|one| one.owner.is_none()).find(|one| {
-        let expected = before.service(one.id).map_or(is_new_default, |old| old.keeps_client_address());
+        let expected = before.service(one.id).is_none_or(|old| old.keeps_client_address());
         one.keeps_client_address() != expected
     })?;
     Some(format!("{} sees other client addresses than its user expects", changed.spec.name))

@@ -14,8 +14,7 @@ use skein_common::{
     service::{RESTARTED_LABEL, RestartCondition, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
-    AppliedCommand, Capability, ClusterState, command::Plan, state::StateChange,
-    workloads::command_runs::RunPurpose,
+    AppliedCommand, ClusterState, command::Plan, state::StateChange, workloads::command_runs::RunPurpose,
 };
 
 use crate::{
@@ -120,10 +119,7 @@ impl SimCluster {
         let (mut ledger, after) = (std::mem::take(&mut self.interruptions), &self.raft.state);
         let several = after.services().filter(|one| !is_singleton(&one.spec));
         ledger.coexisting.extend(several.flat_map(|one| after.instances_of(one.id)).map(|one| one.id));
-        if !after.supports(Capability::KeptContainers) {
-            let marks = after.services().filter_map(|one| one.spec.container.labels.get(RESTARTED_LABEL));
-            ledger.recreations.extend(marks.cloned());
-        }
+
         for change in &applied.changes {
             let StateChange::Instance { instance, .. } = change else { continue };
             if instance.lost || instance.node.is_some_and(|node| after.node(node).is_none()) {

@@ -5,7 +5,6 @@ use skein_common::{
     instance::{DesiredState, assignment::Assignment},
     service::RESTARTED_LABEL,
 };
-use skein_master_state::Capability;
 
 use crate::{cluster::SimCluster, promise::Promise};
 
@@ -22,11 +21,9 @@ impl SimCluster {
         let earlier = state.instances_in(own.service, own.slot).filter(|one| {
             one.created_revision < own.created_revision && own.beside.is_none_or(|holder| holder == one.id)
         });
-        let predecessor = earlier.max_by_key(|one| one.created_revision).filter(|one| {
-            one.desired == DesiredState::Stop
-                && own.lineage != Some(own.id)
-                && state.supports(Capability::KeptContainers)
-        });
+        let predecessor = earlier
+            .max_by_key(|one| one.created_revision)
+            .filter(|one| one.desired == DesiredState::Stop && own.lineage != Some(own.id));
         let definition = |one: &Assignment| {
             let mut container = one.container.clone();
             let marks = container.labels.remove(RESTARTED_LABEL).unwrap_or_default();

@@ -10,7 +10,7 @@ use skein_common::{
     service::Generation,
 };
 use skein_master_state::{
-    AppliedCommand, Capability, ClusterState, Command, CommandKind, StateChange,
+    AppliedCommand, ClusterState, Command, CommandKind, StateChange,
     command::Actor,
     state::{Service, completions::may_be_one_shot},
     workloads::lifecycle::{RemoveOptions, StackAction, StackCommand, StartOptions, StopPhase},
@@ -118,8 +118,7 @@ impl SimCluster {
 
 /// An autoscaler removes and adds slots without the user, and a slot with a successor is already running again.
 fn is_completion(state: &ClusterState, service: &Service, instance: &Instance) -> bool {
-    state.supports(Capability::Completions)
-        && may_be_one_shot(&service.spec)
+    may_be_one_shot(&service.spec)
         && service.spec.autoscale.is_none()
         && instance.has_completed()
         && instance.generation == service.generation

@@ -27,7 +27,7 @@ use skein_master_planner::{
     storage_admission::{StorageAdmission, StorageIntent, StorageReport, StorageSurvey},
 };
 use skein_master_state::{
-    AppliedCommand, Capability, ClusterState, Command, CommandKind, StateChange,
+    AppliedCommand, ClusterState, Command, CommandKind, StateChange,
     command::Actor,
     storage::data_locations::DataCommand,
     workloads::{
@@ -113,7 +113,7 @@ impl SimCluster {
         let seed = state.service_by_name(&skein_compose::service_name(PROJECT, "seed"))?;
         let is_busy =
             state.recovery().is_some() || state.instances_of(seed.id).any(|one| one.occupies().is_some());
-        (is_busy || !state.supports(Capability::DeploymentRenewal)).then_some(seed.spec.mode)
+        is_busy.then_some(seed.spec.mode)
     }
 
     fn read_project(&mut self, files: Checkout, with_tools: bool) -> Option<Stack> {
@@ -139,7 +139,7 @@ impl SimCluster {
             .and_then(|mut stack| stack.prepare(&facts, &mut Vec::new()).map(|()| stack));
         let mut stack =
             prepared.map_err(|errors| self.fail(format!("{files} is invalid: {errors:?}"))).ok()?;
-        if files.is_on_node && !files.is_second && self.raft.state.supports(Capability::ProjectHomes) {
+        if files.is_on_node && !files.is_second {
             self.settle_home(&mut stack);
         }
         Some(stack)
@@ -243,7 +243,7 @@ impl SimCluster {
         let restarts =
             RestartRules { reruns_exited: true, dependencies: stack.restart_dependencies().collect() };
         let mut deploy = DeployStack {
-            changes_modes: state.supports(Capability::DeploymentRenewal),
+            changes_modes: true,
             stack: PROJECT.to_owned(),
             keep: stack.kept_names().into_iter().collect(),
             services: stack.services.into_iter().map(|one| Arc::new(one.spec)).collect(),

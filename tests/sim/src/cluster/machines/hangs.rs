@@ -5,7 +5,6 @@
 
 use skein_agent_core::{EngineAction, EngineVerdict, RuntimeError};
 use skein_common::{instance::Instance, node::Availability, service::RestartCondition};
-use skein_master_state::FeatureLevel;
 
 use crate::{
     cluster::{SimCluster, SimEvent, engine::storage_of},
@@ -66,7 +65,7 @@ impl SimCluster {
                     .as_ref()
                     .is_some_and(|agent| agent.core.engine_verdict() != EngineVerdict::Working);
         let state = &self.raft.state;
-        if !machine.is_connected() || state.recovery().is_some() || state.level() < FeatureLevel::SIXTH {
+        if !machine.is_connected() || state.recovery().is_some() {
             machine.engine.hung.first.values_mut().for_each(|(_, since)| *since = self.now);
         }
         let overdue = self.nodes[node]

@@ -11,7 +11,7 @@ use skein_master_planner::{
     orchestrator::dry_run::DryRun,
 };
 use skein_master_state::{
-    Capability, CommandKind,
+    CommandKind,
     command::{RecoveryCommand, Rejection},
     recovery::RecoveryComparison,
 };
@@ -36,8 +36,7 @@ impl SimCluster {
         let run = &mut leader.run;
         run.command(CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: backup.time() }))
             .ok()?;
-        // Masters do this before they finish a recovery.
-        run.command(CommandKind::RaiseLevel { level: Capability::RecoverySafeguards.level() }).ok()?;
+
         run.command(CommandKind::Recovery(RecoveryComparison::default().finish())).ok()?;
         let spec = pool::spec(0, self.settings.capacity).into();
         run.command(CommandKind::UpdatePool { id, expected: None, spec }).ok()?;

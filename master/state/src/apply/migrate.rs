@@ -1,6 +1,9 @@
-//! The rules of earlier releases, and the records that an upgrade derives from what those have stored.
+//! Migrates the state of an earlier release: derives the records that later releases keep from what it has stored.
 //!
-//! Invariant: none of this affects a cluster that was formed at the newest feature level.
+//! Invariant: none of this affects a cluster that was formed at the floor or above. It runs as a command, so that all
+//! masters migrate at the same position of the log.
+//!
+//! See `master/consensus/src/store/floor.rs` for who proposes that command.
 
 use std::sync::Arc;
 
@@ -11,13 +14,51 @@ use skein_common::{
     service::{ANONYMOUS_RETENTION, ServiceSpec},
 };
 
+use super::{ApplyContext, access::owners, instances::node_data, workloads::completions};
 use crate::{
     capability::Capability,
     feature_level::FeatureLevel,
     state::{ClusterState, DataKind, DataRecord, Service, completions::may_be_one_shot},
 };
 
+/// Sets a higher level, and derives the records that it adds.
+pub(super) fn raise(step: &mut ApplyContext<'_>, level: FeatureLevel) {
+    let before = step.state.level;
+    let gains = |capability| level.supports(capability) && !before.supports(capability);
+    if gains(Capability::VolumeRelease) {
+        // The agents have deleted these volumes.
+        step.state.forget_expired_data();
+    }
+    step.state.level = level;
+    if gains(Capability::DataRecords) {
+        step.state.record_existing_volumes();
+        for instance in step.state.clone().instances().filter(|instance| instance.is_live()) {
+            node_data::record(step, instance);
+        }
+    }
+    step.state.mark_legacy_services(before);
+    if gains(Capability::VolumeRelease) {
+        step.state.release_orphaned_volumes();
+    }
+    if gains(Capability::DeployedFiles) {
+        step.state.mark_deployed_configs();
+    }
+    if gains(Capability::Completions) {
+        completions::record_all(step);
+        for (spec, has_completed) in step.state.replaced_one_shots() {
+            completions::set_version(step.state, &spec, has_completed);
+        }
+    }
+    owners::derive(step.state);
+}
+
 impl ClusterState {
+    /// Whether an earlier release has stored this cluster, and it has not been raised to the floor yet.
+    #[must_use]
+    pub fn needs_migration(&self) -> bool {
+        self.cluster_id.is_some() && self.level < FeatureLevel::FLOOR
+    }
+
     /// Whether the service was created before the upgrade to version 0.5, and may rely on the earlier rules.
     #[must_use]
     pub fn is_legacy_service(&self, service: &Service) -> bool {
@@ -25,7 +66,7 @@ impl ClusterState {
     }
 
     /// Follows an upgrade from the level `before`.
-    pub(crate) fn mark_legacy_services(&mut self, before: FeatureLevel) {
+    fn mark_legacy_services(&mut self, before: FeatureLevel) {
         if before < FeatureLevel::FIFTH && self.level >= FeatureLevel::FIFTH {
             self.guarded_since = Some(self.revision);
         }
@@ -47,7 +88,7 @@ impl ClusterState {
     }
 
     /// Records the volumes that exist when the cluster gains [`Capability::DataRecords`].
-    pub(crate) fn record_existing_volumes(&mut self) {
+    fn record_existing_volumes(&mut self) {
         let state = self.clone();
         for ((id, slot), node) in state.volumes().pins() {
             let Some(service) = state.service(id).filter(|service| service.owner.is_none()) else {
@@ -75,7 +116,7 @@ impl ClusterState {
     }
 
     /// Labels the configs that deployments of earlier versions have created, as far as the histories show them.
-    pub(crate) fn mark_deployed_configs(&mut self) {
+    fn mark_deployed_configs(&mut self) {
         for deployment in self.deployments.clone().values().flatten() {
             for file in deployment.files.iter().filter(|file| !file.is_secret) {
                 let created =
@@ -92,7 +133,7 @@ impl ClusterState {
 
     /// The replaced versions of one-shot services whose instances are still on record, oldest first, and whether each
     /// had completed.
-    pub(crate) fn replaced_one_shots(&self) -> Vec<(Arc<ServiceSpec>, bool)> {
+    fn replaced_one_shots(&self) -> Vec<(Arc<ServiceSpec>, bool)> {
         let mut replaced: Vec<_> = self.instances().filter(|one| !self.is_current(one)).collect();
         replaced.sort_by_key(|one| one.created_revision);
         let version = |instance: &Arc<Instance>| {
