@@ -20,6 +20,15 @@ use crate::{
     service::ServiceSpec,
 };
 
+/// Whether a master runs on a node's machine, judging by their names and addresses. A local trial has all of them on a
+/// loopback address, so there none does.
+#[must_use]
+pub fn hosts_master((name, address): (&str, &str), master: &str, master_addresses: [&str; 2]) -> bool {
+    let mut hosts = master_addresses.into_iter().filter_map(|one| one.rsplit_once(':'));
+    !address.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
+        && (master == name || hosts.any(|(host, _)| [address, name].contains(&host.trim_matches(['[', ']']))))
+}
+
 /// The description that an agent sends with every Hello.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDescription {

@@ -95,11 +95,7 @@ pub use self::update::{
     UpdateOrder, UpdatePolicy,
 };
 pub use crate::placement::PlacementPolicy;
-use crate::{
-    Resources,
-    config::ConfigMount,
-    omit_defaults::{is_left_out, is_left_out_since_0_2},
-};
+use crate::{Resources, config::ConfigMount, omit_defaults::is_left_out};
 pub use zero_replicas::ZeroCause;
 
 /// Time from SIGTERM to SIGKILL when the spec sets none (the default of Docker and Swarm).
@@ -125,17 +121,17 @@ pub struct ServiceSpec {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 63 characters.
     pub name: String,
     /// Changing them does not restart instances. See [`ServiceLabels`] for the labels that Skein reads.
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub labels: BTreeMap<String, String>,
     pub mode: ServiceMode,
     pub container: ContainerSpec,
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub resources: ResourceRequirements,
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub restart: RestartPolicy,
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub placement: PlacementPolicy,
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub ports: Vec<PortSpec>,
     /// Changing it does not restart instances.
     #[serde(default, skip_serializing_if = "is_left_out")]
@@ -234,35 +230,35 @@ impl ServiceMode {
 pub struct ContainerSpec {
     pub image: String,
     /// Replaces the image's ENTRYPOINT when not empty.
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub entrypoint: Vec<String>,
     /// Replaces the image's CMD when not empty.
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub command: Vec<String>,
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub environment: BTreeMap<String, String>,
     /// Variables of the image that are removed for the container.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_environment: BTreeSet<String>,
     /// Docker labels of the container; `io.skein.` is reserved.
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub labels: BTreeMap<String, String>,
     /// `user`, `uid`, `user:group` or `uid:gid`; empty = the image's.
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub user: String,
     /// Absolute path; empty = the image's.
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub working_dir: String,
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub mounts: Vec<Mount>,
     /// `None` = the image's HEALTHCHECK, if it has one.
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub healthcheck: Option<Box<Healthcheck>>,
     /// Health probes of the agent, in addition to Docker's health check.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub probes: Probes,
     /// Name or number of the signal that stops the process; empty = the image's, or else SIGTERM.
-    #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
+    #[serde(default, skip_serializing_if = "is_left_out")]
     pub stop_signal: String,
     /// Time from the stop signal to SIGKILL.
     pub stop_grace: Duration,

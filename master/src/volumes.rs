@@ -11,6 +11,7 @@ mod moves;
 mod relay;
 mod removals;
 mod repository;
+mod retired_masters;
 mod step;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use skein_common::{NodeId, VolumeTaskId, node::Liveness};
 use skein_master_consensus::store::Store;
 use skein_master_leader::volumes::VolumeLoop;
-use skein_master_state::{AgentCapability, ClusterState, state::DataKind};
+use skein_master_state::{ClusterState, state::DataKind};
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::{
     sync::{Notify, mpsc},
@@ -33,8 +34,8 @@ use self::{
     driver::{AgentCall, TaskNews},
     moves::MoveStreams,
 };
+use crate::security::Security;
 pub use crate::status::VolumeError;
-use crate::{legacy, security::Security};
 
 /// How long agents may take to find a new leader. They notice a powered-off one only by its missing heartbeats.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
@@ -72,15 +73,6 @@ impl LeaderVolumes {
         repository::repository(&self.store.snapshot(), &self.security).map(drop)
     }
 
-    /// Whether the node is connected and supports the tasks of version 0.3.
-    #[must_use]
-    pub fn is_current(&self, node: NodeId) -> bool {
-        self.streams
-            .sessions
-            .of(node)
-            .is_some_and(|session| session.capabilities.supports(AgentCapability::ExtendedVolumeTasks))
-    }
-
     /// Returns the first of the nodes that accepts tasks. Waits while one of them may still be looking for this leader.
     pub async fn reach(&self, nodes: &[NodeId]) -> Result<NodeId, VolumeError> {
         let deadline = Instant::now() + CONNECTED_WITHIN;
@@ -100,17 +92,12 @@ impl LeaderVolumes {
         }
     }
 
-    /// A node that can read the repository. It prefers current agents, which report whose backups are whose, and then
-    /// the node `near`.
+    /// A node that can read the repository. It prefers the node `near`.
     pub async fn reader(&self, near: Option<NodeId>) -> Result<NodeId, VolumeError> {
         self.check()?;
         let state = self.store.snapshot();
         let mut nodes: Vec<_> = state.nodes().collect();
-        nodes.sort_by_key(|node| {
-            let is_unable = state.settings().config.volume_backups.is_in_cluster()
-                && legacy::agent_lacks(node, AgentCapability::ClusterRepository);
-            (is_unable, node.liveness != Liveness::Ready, !self.is_current(node.id), Some(node.id) != near)
-        });
+        nodes.sort_by_key(|node| (node.liveness != Liveness::Ready, Some(node.id) != near));
         self.reach(&nodes.iter().map(|node| node.id).collect::<Vec<_>>()).await
     }
 

@@ -4652,7 +4652,7 @@ pub struct ListNodeConditionsResponse {
     #[prost(uint32, tag = "3")]
     pub pending_nodes: u32,
     /// What carries each node's traffic to other nodes, by node ID: `wireguard` (in the kernel), `wireguard-go` or `vxlan`.
-    /// Omits nodes without a tunnel, and agents before version 0.4.
+    /// Omits nodes without a tunnel.
     #[prost(map = "string, string", tag = "57")]
     pub tunnels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -6825,7 +6825,7 @@ pub mod back_up_volumes {
         #[prost(message, tag = "7")]
         Pause(super::PauseContainer),
         /// Freezes all writers of the volumes briefly to refresh a local copy, and then saves that copy.
-        /// `instance_id` may be empty. Agents before version 0.6 would copy the volumes while in use.
+        /// `instance_id` may be empty.
         #[prost(message, tag = "11")]
         Stage(super::StageVolumes),
     }
@@ -6847,7 +6847,7 @@ pub struct PauseContainer {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StageVolumes {
-    /// The longest freeze. Default, and always before version 0.7: 5.
+    /// The longest freeze. Default: 5.
     #[prost(uint32, optional, tag = "1")]
     pub max_pause_seconds: ::core::option::Option<u32>,
 }
@@ -6922,7 +6922,7 @@ pub struct PruneVolumeBackups {
     /// IDs of backups to keep regardless of the retention policy.
     #[prost(string, repeated, tag = "7")]
     pub protected_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Delete all backups of the service in the scope instead. Agents before 0.6 ignore it.
+    /// Delete all backups of the service in the scope instead.
     #[prost(bool, tag = "8")]
     pub forget: bool,
 }
@@ -6936,7 +6936,7 @@ pub struct ListNodeVolumes {
     /// Volumes that count as Skein volumes because services have used them.
     #[prost(string, repeated, tag = "2")]
     pub adopted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Skip measuring the volumes. Ignored before version 0.7.
+    /// Skip measuring the volumes.
     #[prost(bool, tag = "3")]
     pub omit_sizes: bool,
 }
@@ -21696,7 +21696,7 @@ pub struct Operation {
     /// Unique in the cluster. Empty in a preview.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// restore-node, move-data or drain-node.
+    /// restore-node, move-data, drain-node or retire-node.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Name of the node, or of the stack or service that moves.
@@ -21717,14 +21717,17 @@ pub struct Operation {
     /// Unset until all steps have finished.
     #[prost(message, optional, tag = "8")]
     pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The deployer to whose stacks the operation is limited. Empty if an operator has started it.
+    #[prost(string, tag = "9")]
+    pub deployer: ::prost::alloc::string::String,
 }
 /// One step of an operation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OperationStep {
-    /// Name of the replica that is restored, the stack or service that moves, or the node that is drained.
+    /// Name of the replica that is restored, the stack or service that moves, or the node or master that leaves.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
-    /// The positions, from 0, of the steps that must finish first. Their failure does not prevent this step.
+    /// The positions, from 0, of the steps that must finish first. Only in a retirement does their failure prevent this step.
     #[prost(uint32, repeated, tag = "2")]
     pub after: ::prost::alloc::vec::Vec<u32>,
     /// A finished step never changes its state.
@@ -21748,13 +21751,13 @@ pub struct OperationStep {
     /// Set while the agent reports progress.
     #[prost(message, optional, tag = "9")]
     pub progress: ::core::option::Option<VolumeProgress>,
-    /// Where replaced data was kept, and which files or attributes were not restored.
+    /// Where replaced data was kept, which files or attributes were not restored, and which replicas are not ready.
     #[prost(string, repeated, tag = "10")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// What the step does.
     #[prost(enumeration = "OperationStepKind", tag = "20")]
     pub kind: i32,
-    /// What its task is doing, for display. Empty unless the step is running.
+    /// What the step is doing or waiting for, for display. Empty unless the step is running.
     #[prost(string, tag = "21")]
     pub activity: ::prost::alloc::string::String,
 }
@@ -21771,7 +21774,7 @@ pub struct RestoreNodeRequest {
     /// Restore the latest backups as of this time. Default: the latest backups.
     #[prost(message, optional, tag = "3")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Restore the backups of the cluster with this ID. Default: this cluster.
+    /// Restore the backups of the cluster with this ID. Requires the operator role. Default: this cluster.
     #[prost(string, tag = "4")]
     pub from_cluster: ::prost::alloc::string::String,
     /// Idempotency key. A retry returns the same operation for as long as that is listed.
@@ -21863,6 +21866,34 @@ pub struct DrainNodeResponse {
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
+pub struct RetireNodeRequest {
+    /// Name or ID of the node. Required.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Move services even though their host paths are not copied.
+    #[prost(bool, tag = "2")]
+    pub accept_storage_change: bool,
+    /// How long each step may wait, except for the moves and the removal of the master. Default: 10 minutes.
+    #[prost(message, optional, tag = "3")]
+    pub step_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Idempotency key. A retry returns the same operation for as long as that is listed.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Return a preview, and change nothing. It does not check the destinations' disk space or images.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RetireNodeResponse {
+    /// The operation, or its preview.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetOperationRequest {
     /// ID, or unique ID prefix, of the operation. Required.
     #[prost(string, tag = "1")]
@@ -21916,6 +21947,16 @@ pub enum OperationStepKind {
     Move = 2,
     /// It starts to drain a node, and does not wait for the instances to leave.
     Drain = 3,
+    /// It takes a node out of traffic, and waits for its open requests.
+    LeaveTraffic = 4,
+    /// It waits until all instances and replicated volumes have left a node.
+    AwaitDrain = 5,
+    /// It waits for the replicas that are starting on other nodes.
+    AwaitReplicas = 6,
+    /// It waits until other nodes have the node's backups and images, and removes the node unless it still has data.
+    RemoveNode = 7,
+    /// It removes a master.
+    RemoveMaster = 8,
 }
 impl OperationStepKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -21928,6 +21969,11 @@ impl OperationStepKind {
             Self::Restore => "OPERATION_STEP_KIND_RESTORE",
             Self::Move => "OPERATION_STEP_KIND_MOVE",
             Self::Drain => "OPERATION_STEP_KIND_DRAIN",
+            Self::LeaveTraffic => "OPERATION_STEP_KIND_LEAVE_TRAFFIC",
+            Self::AwaitDrain => "OPERATION_STEP_KIND_AWAIT_DRAIN",
+            Self::AwaitReplicas => "OPERATION_STEP_KIND_AWAIT_REPLICAS",
+            Self::RemoveNode => "OPERATION_STEP_KIND_REMOVE_NODE",
+            Self::RemoveMaster => "OPERATION_STEP_KIND_REMOVE_MASTER",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -21937,6 +21983,11 @@ impl OperationStepKind {
             "OPERATION_STEP_KIND_RESTORE" => Some(Self::Restore),
             "OPERATION_STEP_KIND_MOVE" => Some(Self::Move),
             "OPERATION_STEP_KIND_DRAIN" => Some(Self::Drain),
+            "OPERATION_STEP_KIND_LEAVE_TRAFFIC" => Some(Self::LeaveTraffic),
+            "OPERATION_STEP_KIND_AWAIT_DRAIN" => Some(Self::AwaitDrain),
+            "OPERATION_STEP_KIND_AWAIT_REPLICAS" => Some(Self::AwaitReplicas),
+            "OPERATION_STEP_KIND_REMOVE_NODE" => Some(Self::RemoveNode),
+            "OPERATION_STEP_KIND_REMOVE_MASTER" => Some(Self::RemoveMaster),
             _ => None,
         }
     }
@@ -22002,7 +22053,8 @@ pub mod operation_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Starts and follows operations: requests with several steps, which the masters finish even if the caller disconnects
-    /// or the leader changes. Requires version 0.7 on all masters.
+    /// or the leader changes. Deployers and restricted viewers see an operation only if all of its steps are about their
+    /// stacks.
     #[derive(Debug, Clone)]
     pub struct OperationServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -22075,7 +22127,7 @@ pub mod operation_service_client {
         /// Restores the replicas of a lost node from their backups, dependencies first. The operation is canceled if the node
         /// returns. For a new node with the name of a lost one, it restores the replicas that still lack their data. While the
         /// operation is running, a request for the same destination and backups returns it, and any other fails with
-        /// FAILED_PRECONDITION.
+        /// FAILED_PRECONDITION. A deployer gets a separate operation, which restores only the replicas of the deployer's stacks.
         pub async fn restore_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreNodeRequest>,
@@ -22087,7 +22139,7 @@ pub mod operation_service_client {
         }
         /// Moves the volumes of a stack or service to another node, along with the services that share them. After a failure,
         /// the services continue on the source. The original volumes are kept. While the operation is running, the same request
-        /// returns it. Requires version 0.7 on both nodes.
+        /// returns it.
         pub async fn move_data(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveDataRequest>,
@@ -22108,6 +22160,21 @@ pub mod operation_service_client {
             tonic::Status,
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.OperationService/DrainNode", request.into_request()).await
+        }
+        /// Removes a working node: takes it out of traffic, moves all of its data, drains it, waits until other nodes have its
+        /// backups and images, and removes the node and the master on its machine. Removing a master requires the admin role.
+        /// The first step that does not succeed cancels the others, and the node stays out of traffic until it is activated,
+        /// which also cancels the operation. While the operation is running, any request for the node returns it. Fails with
+        /// FAILED_PRECONDITION, and changes nothing, if the node is not up, some of its data cannot move, it is the last entry
+        /// node, or the other masters would have no quorum.
+        pub async fn retire_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RetireNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RetireNodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/RetireNode", request.into_request()).await
         }
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
         pub async fn get_operation(
@@ -22158,7 +22225,7 @@ pub mod operation_service_server {
         /// Restores the replicas of a lost node from their backups, dependencies first. The operation is canceled if the node
         /// returns. For a new node with the name of a lost one, it restores the replicas that still lack their data. While the
         /// operation is running, a request for the same destination and backups returns it, and any other fails with
-        /// FAILED_PRECONDITION.
+        /// FAILED_PRECONDITION. A deployer gets a separate operation, which restores only the replicas of the deployer's stacks.
         async fn restore_node(
             &self,
             request: tonic::Request<super::RestoreNodeRequest>,
@@ -22168,7 +22235,7 @@ pub mod operation_service_server {
         >;
         /// Moves the volumes of a stack or service to another node, along with the services that share them. After a failure,
         /// the services continue on the source. The original volumes are kept. While the operation is running, the same request
-        /// returns it. Requires version 0.7 on both nodes.
+        /// returns it.
         async fn move_data(
             &self,
             request: tonic::Request<super::MoveDataRequest>,
@@ -22184,6 +22251,19 @@ pub mod operation_service_server {
             request: tonic::Request<super::DrainNodeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DrainNodeResponse>,
+            tonic::Status,
+        >;
+        /// Removes a working node: takes it out of traffic, moves all of its data, drains it, waits until other nodes have its
+        /// backups and images, and removes the node and the master on its machine. Removing a master requires the admin role.
+        /// The first step that does not succeed cancels the others, and the node stays out of traffic until it is activated,
+        /// which also cancels the operation. While the operation is running, any request for the node returns it. Fails with
+        /// FAILED_PRECONDITION, and changes nothing, if the node is not up, some of its data cannot move, it is the last entry
+        /// node, or the other masters would have no quorum.
+        async fn retire_node(
+            &self,
+            request: tonic::Request<super::RetireNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RetireNodeResponse>,
             tonic::Status,
         >;
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
@@ -22213,7 +22293,8 @@ pub mod operation_service_server {
         >;
     }
     /// Starts and follows operations: requests with several steps, which the masters finish even if the caller disconnects
-    /// or the leader changes. Requires version 0.7 on all masters.
+    /// or the leader changes. Deployers and restricted viewers see an operation only if all of its steps are about their
+    /// stacks.
     #[derive(Debug)]
     pub struct OperationServiceServer<T> {
         inner: Arc<T>,
@@ -22304,6 +22385,9 @@ pub mod operation_service_server {
                 }
                 "/skein.v1.OperationService/DrainNode" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::drain_node(it, req)))
+                }
+                "/skein.v1.OperationService/RetireNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::retire_node(it, req)))
                 }
                 "/skein.v1.OperationService/GetOperation" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_operation(it, req)))
@@ -25851,7 +25935,7 @@ pub struct ForgetVolumeBackupsResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumesRequest {
-    /// Skip measuring the volumes, which can take five seconds. Ignored before version 0.7.
+    /// Skip measuring the volumes, which can take five seconds.
     #[prost(bool, tag = "1")]
     pub omit_sizes: bool,
 }
@@ -25914,7 +25998,7 @@ pub struct Volume {
     #[prost(string, tag = "9")]
     pub home_path: ::prost::alloc::string::String,
     /// The number of places that have the data or its latest backup: its node, other nodes that are up, and outside
-    /// storage. 0 if it is no replica's data, or if the masters are older than version 0.6.
+    /// storage. 0 if it is no replica's data.
     #[prost(uint32, tag = "10")]
     pub copies: u32,
     /// Set if a service needs the data, and scheduled backups do not protect it against the loss of its node.
@@ -26086,10 +26170,10 @@ pub struct MoveVolumesRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MoveVolumesResponse {
-    /// The volume that is being copied.
+    /// The volumes that are being copied, separated by commas.
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
-    /// The progress of reading it, and then of writing its copy.
+    /// The progress of the copy.
     #[prost(message, optional, tag = "2")]
     pub progress: ::core::option::Option<VolumeProgress>,
     /// Set in the last message: the names of the replicas that have moved.
@@ -26211,7 +26295,7 @@ pub struct NodeStorage {
     /// One entry for each query.
     #[prost(message, repeated, tag = "2")]
     pub found: ::prost::alloc::vec::Vec<FoundStorage>,
-    /// The agent is older than version 0.5, and reports nothing.
+    /// Never set.
     #[prost(bool, tag = "3")]
     pub unsupported: bool,
     /// The result of SurveyStorageRequest.checks_replication.
@@ -26626,6 +26710,7 @@ pub mod volume_service_client {
         }
         /// Copies the volumes of stopped services to another node, where the services then start. Either all of them switch to
         /// the copies, or none. The originals remain as stale copies. The move continues if the caller cancels the call.
+        /// It starts and follows the same operation as OperationService.MoveData without `live`.
         pub async fn move_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveVolumesRequest>,
@@ -26885,6 +26970,7 @@ pub mod volume_service_server {
             + 'static;
         /// Copies the volumes of stopped services to another node, where the services then start. Either all of them switch to
         /// the copies, or none. The originals remain as stale copies. The move continues if the caller cancels the call.
+        /// It starts and follows the same operation as OperationService.MoveData without `live`.
         async fn move_volumes(
             &self,
             request: tonic::Request<super::MoveVolumesRequest>,

@@ -26,7 +26,7 @@ impl ApiClient {
         Ok(nodes.into_iter().flat_map(|node| node.found).collect())
     }
 
-    /// Returns nothing if the masters cannot survey nodes, or the user may not.
+    /// Returns nothing if the user may not survey nodes.
     pub async fn survey(
         &self,
         node_ids: Vec<String>,
@@ -34,24 +34,18 @@ impl ApiClient {
     ) -> Result<Vec<v1::NodeStorage>, Failure> {
         let request = v1::SurveyStorageRequest { queries, node_ids, checks_replication: false };
         match call!(self, RetrySafety::Resumable, volumes.survey_storage(request)) {
-            Err(Failure::Refused(why))
-                if matches!(why.code, tonic::Code::PermissionDenied | tonic::Code::Unimplemented) =>
-            {
-                Ok(Vec::new())
-            }
+            Err(Failure::Refused(why)) if why.code == tonic::Code::PermissionDenied => Ok(Vec::new()),
             response => Ok(response?.nodes),
         }
     }
 
-    /// Masters before version 0.6 have no homes, and a viewer can only plan as if from another computer.
+    /// A viewer can only plan as if from another computer.
     pub async fn locate_project(
         &self,
         request: v1::LocateProjectRequest,
     ) -> Result<v1::LocateProjectResponse, Failure> {
         match call!(self, RetrySafety::Resumable, volumes.locate_project(request)) {
-            Err(Failure::Refused(why))
-                if matches!(why.code, tonic::Code::PermissionDenied | tonic::Code::Unimplemented) =>
-            {
+            Err(Failure::Refused(why)) if why.code == tonic::Code::PermissionDenied => {
                 Ok(v1::LocateProjectResponse::default())
             }
             response => response,
@@ -73,13 +67,6 @@ impl ApiClient {
         request: v1::CopyVolumeRequest,
     ) -> Result<Streaming<v1::CopyVolumeResponse>, Failure> {
         call!(self, RetrySafety::WhenNotDone, volumes.copy_volume(request))
-    }
-
-    pub async fn move_volumes(
-        &self,
-        request: v1::MoveVolumesRequest,
-    ) -> Result<Streaming<v1::MoveVolumesResponse>, Failure> {
-        call!(self, RetrySafety::WhenNotDone, volumes.move_volumes(request))
     }
 
     /// Backs up a replica, or all replicas of a service.

@@ -7,11 +7,8 @@ use std::{fmt, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use prost::bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use skein_common::{
-    Timestamp,
-    omit_defaults::{OldestReader, without_defaults},
-};
-use skein_master_state::{Command, CommandKind, CommandOutcome, FeatureLevel, Rejection};
+use skein_common::{Timestamp, omit_defaults::without_defaults};
+use skein_master_state::{Command, CommandKind, CommandOutcome, Rejection};
 
 pub mod codec;
 pub mod committed_conflict;
@@ -113,11 +110,9 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Encodes a command as MessagePack with named fields, without the default values that all masters of a cluster at
-    /// `level` fill in.
-    pub fn encode(command: Command, level: FeatureLevel) -> Result<Self, skein_msgpack::EncodeError> {
-        let reader = if level.is_first() { OldestReader::V0_1 } else { OldestReader::V0_2 };
-        let bytes = without_defaults(reader, || command.to_bytes())?;
+    /// Encodes a command as MessagePack with named fields, without default values.
+    pub fn encode(command: Command) -> Result<Self, skein_msgpack::EncodeError> {
+        let bytes = without_defaults(|| command.to_bytes())?;
         Ok(Self { bytes: bytes.into(), command: Some(Arc::new(Mutex::new(Some(command)))) })
     }
 
@@ -126,7 +121,7 @@ impl Proposal {
     pub fn from_peer(bytes: Bytes, now: Timestamp) -> Result<Self, FromPeerError> {
         let command = Command::from_bytes(&bytes)?;
         if command.at > now + MAX_AHEAD {
-            return Ok(Self::encode(Command { at: now, ..command }, FeatureLevel::FIRST)?);
+            return Ok(Self::encode(Command { at: now, ..command })?);
         }
         Ok(Self { bytes, command: Some(Arc::new(Mutex::new(Some(command)))) })
     }
@@ -230,7 +225,7 @@ mod tests {
             actor: skein_master_state::command::Actor::User,
             kind: skein_master_state::CommandKind::Observe { reports: Vec::new() },
         };
-        let proposal = Proposal::encode(command.clone(), FeatureLevel::NEWEST).unwrap();
+        let proposal = Proposal::encode(command.clone()).unwrap();
         // The second call finds no decoded copy.
         for _ in 0..2 {
             assert_eq!(proposal.decode().unwrap(), command);
@@ -246,19 +241,13 @@ mod tests {
         special.balance.retries = 0;
         special.container.command = vec!["serve".to_owned()];
         special.restart.max_attempts = Some(3);
-        for (spec, level, sizes) in [
-            // Version 0.1 requires some fields.
-            (plain.clone(), FeatureLevel::FIRST, 400..500),
-            (plain, FeatureLevel::SECOND, 0..200),
-            (special.clone(), FeatureLevel::FIRST, 0..1_200),
-            (special, FeatureLevel::SECOND, 0..1_000),
-        ] {
+        for (spec, sizes) in [(plain, 0..200), (special, 0..1_000)] {
             let id = skein_common::ServiceId::from_random(1);
             let kind = skein_master_state::CommandKind::CreateService { id, spec: Arc::new(spec) };
             let command = Command::by(skein_master_state::command::Actor::User, kind);
             let all_fields = command.to_bytes().unwrap();
-            let proposal = Proposal::encode(command.clone(), level).unwrap();
-            assert!(sizes.contains(&proposal.bytes().len()), "{proposal:?} at level {level}");
+            let proposal = Proposal::encode(command.clone()).unwrap();
+            assert!(sizes.contains(&proposal.bytes().len()), "{proposal:?}");
             assert_eq!(Proposal::from_log(proposal.bytes().clone()).decode().unwrap(), command);
             // The fingerprints of retried requests stay the same.
             assert_eq!(command.to_bytes().unwrap(), all_fields);
@@ -270,7 +259,7 @@ mod tests {
     fn spec_default_values_are_stable() {
         // Entries on disk omit default values, so changing a default would change the meaning of old entries.
         let spec = ServiceSpec::new("web", ContainerSpec::new("nginx"));
-        let entry = without_defaults(OldestReader::V0_2, || skein_msgpack::to_vec(&spec)).unwrap();
+        let entry = without_defaults(|| skein_msgpack::to_vec(&spec)).unwrap();
         let read: ServiceSpec = skein_msgpack::from_slice(&entry).unwrap();
         assert_eq!(fnv1a(&skein_msgpack::to_vec(&read).unwrap()), 4_515_547_947_948_216_287);
     }
@@ -305,11 +294,7 @@ mod tests {
         for (replicas, is_valid) in [(1, true), (u32::MAX, false)] {
             let kind =
                 skein_master_state::CommandKind::ScaleService { id, expected: None, replicas, stops: false };
-            let sent = Proposal::encode(
-                Command::by(skein_master_state::command::Actor::User, kind),
-                FeatureLevel::NEWEST,
-            )
-            .unwrap();
+            let sent = Proposal::encode(Command::by(skein_master_state::command::Actor::User, kind)).unwrap();
             let proposal = Proposal::from_peer(sent.bytes().clone(), Timestamp::default()).unwrap();
             assert_eq!(proposal.check(CommandKind::check).is_ok(), is_valid);
         }

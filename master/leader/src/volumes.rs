@@ -5,13 +5,17 @@
 //!
 //! See `volume_tasks` in `master/planner` for the transitions.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use skein_common::{NodeId, Revision, Timestamp, VolumeTaskId};
 use skein_master_planner::volume_tasks::{StepResult, Transition, VolumePlanner};
 use skein_master_state::{
     ClusterState,
-    storage::volume_tasks::{TaskStep, VolumeTask, VolumeTasks},
+    storage::volume_tasks::{TaskStep, VolumeTask},
 };
 
 /// Interval between checks of deadlines and schedules, and the delay before a step is retried.
@@ -24,8 +28,6 @@ const IDLE: Duration = Duration::from_secs(10);
 /// `H`: the driver's handle of a call, which is dropped when the call is closed.
 #[derive(Debug)]
 pub struct VolumeLoop<H> {
-    /// The tasks that cannot be replicated, because some masters may run version 0.2.
-    pub unreplicated: VolumeTasks,
     calls: BTreeMap<VolumeTaskId, AgentCall<H>>,
     /// The monotonic time and the revision at which no schedule was due.
     scheduled: (Duration, Revision),
@@ -41,7 +43,7 @@ struct AgentCall<H> {
 
 impl<H> Default for VolumeLoop<H> {
     fn default() -> Self {
-        Self { unreplicated: VolumeTasks::default(), calls: BTreeMap::new(), scheduled: Default::default() }
+        Self { calls: BTreeMap::new(), scheduled: Default::default() }
     }
 }
 
@@ -51,11 +53,11 @@ impl<H> VolumeLoop<H> {
     pub fn planner(
         &self,
         state: Arc<ClusterState>,
-        agents: BTreeMap<NodeId, bool>,
+        agents: BTreeSet<NodeId>,
         now: Timestamp,
     ) -> VolumePlanner {
         VolumePlanner {
-            tasks: self.tasks(&state),
+            tasks: state.volume_tasks().clone(),
             state,
             agents,
             calls: self.calls.keys().copied().collect(),
@@ -63,22 +65,10 @@ impl<H> VolumeLoop<H> {
         }
     }
 
-    fn tasks(&self, state: &ClusterState) -> VolumeTasks {
-        let mut tasks = state.volume_tasks().clone();
-        if tasks.sequence == 0 {
-            return self.unreplicated.clone();
-        }
-        // The feature level was raised while these were running. Their next transition replicates them.
-        let own = self.unreplicated.active().filter(|task| state.volume_tasks().get(task.id).is_none());
-        own.for_each(|task| tasks.put(task.clone()));
-        tasks
-    }
-
-    /// Must precede each decision, and follow each commit. Returns the current tasks.
-    pub fn close_outdated_calls(&mut self, state: &ClusterState) -> VolumeTasks {
-        let tasks = self.tasks(state);
+    /// Must precede each decision, and follow each commit.
+    pub fn close_outdated_calls(&mut self, state: &ClusterState) {
+        let tasks = state.volume_tasks();
         self.calls.retain(|id, call| tasks.get(*id).is_some_and(|task| task.version == call.version));
-        tasks
     }
 
     /// The next transition that no user has requested. `id` names a new task.
@@ -103,16 +93,6 @@ impl<H> VolumeLoop<H> {
         due
     }
 
-    /// How long to wait once there is no next transition, unless a call ends or a user acts.
-    #[must_use]
-    pub fn pause(&self, state: &ClusterState) -> Duration {
-        let is_waiting = self
-            .tasks(state)
-            .active()
-            .any(|task| matches!(task.step, TaskStep::Stopping | TaskStep::Starting));
-        if is_waiting { BUSY_TICK } else { TICK }
-    }
-
     pub fn open_call(&mut self, task: &VolumeTask, handle: H) {
         self.calls.insert(task.id, AgentCall { version: task.version, result: None, handle });
     }
@@ -128,5 +108,16 @@ impl<H> VolumeLoop<H> {
             Some(_) => drop(self.calls.remove(&task.id)),
             None => {}
         }
+    }
+}
+
+/// How long to wait once there is no next transition, unless a call ends or a user acts.
+#[must_use]
+pub fn pause(state: &ClusterState) -> Duration {
+    let mut tasks = state.volume_tasks().active();
+    if tasks.any(|task| matches!(task.step, TaskStep::Stopping | TaskStep::Starting)) {
+        BUSY_TICK
+    } else {
+        TICK
     }
 }

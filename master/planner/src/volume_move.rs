@@ -11,7 +11,7 @@ use skein_common::{
     service::{Mount, Storage, sources_overlap},
 };
 use skein_master_state::{
-    AgentCapabilities, AgentCapability, Capability, ClusterState,
+    ClusterState,
     state::{DataKind, DataNeed, NodeData, Service, volumes::LocationQuery},
     storage::{data_locations::VolumeMove, volume_backups::StopCause},
 };
@@ -29,24 +29,10 @@ pub struct MoveRequest<'a> {
     pub accepts_change: bool,
 }
 
-/// A move through the backup repository, which earlier clients and agents need. It stops nothing.
-///
-/// # Errors
-/// As for [`survey`], or if the volumes are in use.
-pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove, String> {
-    let (change, users) = survey(state, request)?;
-    users.first().map_or(Ok(change), |user| {
-        let name = state.instance_name(user);
-        Err(format!(
-            "{name} is using the volumes: stop it first, with skein compose stop or skein service scale"
-        ))
-    })
-}
-
 /// The services that have data on the node, or would leave it behind.
 pub fn services_with_data(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Service> {
     let deployed = state.services().map(AsRef::as_ref).filter(|one: &&Service| !one.deleting);
-    deployed.filter(move |one| replica_nodes(state, one, node).any(|(_, own)| own == node))
+    deployed.filter(move |one| replica_nodes(state, one).any(|(_, own)| own == node))
 }
 
 /// Returns what moves, and the instances that must stop before the copies are complete.
@@ -61,7 +47,7 @@ pub fn survey<'a>(
     let deployed = || state.services().map(AsRef::as_ref).filter(|one: &&Service| !one.deleting);
     let mut group: Vec<_> =
         deployed().filter(|one| one.spec.name == target || one.spec.stack() == target).collect();
-    let nodes = group.iter().flat_map(|service| replica_nodes(state, service, to)).map(|(_, node)| node);
+    let nodes = group.iter().flat_map(|service| replica_nodes(state, service)).map(|(_, node)| node);
     let nodes: BTreeSet<_> =
         nodes.filter(|node| *node != to && request.from.is_none_or(|from| from == *node)).collect();
     let from = match Vec::from_iter(nodes)[..] {
@@ -74,13 +60,8 @@ pub fn survey<'a>(
                     "{target} has replicated volumes: to hand them over to {standby}, run skein node drain {primary}"
                 ));
             }
-            let limit = if moves_anonymous(state, to) {
-                ""
-            } else {
-                " (for anonymous ones, upgrade all machines to 0.6)"
-            };
             return Err(format!(
-                "no deployed service of {target} has volumes to move there{limit}: see skein volume ls"
+                "no deployed service of {target} has volumes to move there: see skein volume ls"
             ));
         }
         _ => return Err(format!("{target} has volumes on several nodes: choose one with --node")),
@@ -95,17 +76,14 @@ pub fn survey<'a>(
     }
     let (mut replicas, mut volumes, mut users) = (Vec::new(), BTreeSet::new(), Vec::new());
     for service in group.into_iter().filter(|one| state.volumes().mirror_of(&one.spec).is_none()) {
-        let own = Vec::from_iter(replica_nodes(state, service, to).filter(|(_, node)| *node == from));
+        let own = Vec::from_iter(replica_nodes(state, service).filter(|(_, node)| *node == from));
         let running =
             state.instances_of(service.id).filter(|one| one.node == Some(from) && one.occupies().is_some());
         let must_stop = has_project_data(&service.spec) || !own.is_empty();
         users.extend(running.map(AsRef::as_ref).filter(|_| must_stop));
         check_service(state, service, from, request)?;
-        let (movable, left): (Vec<_>, Vec<_>) = unnamed_data(state, service, from).partition(|data| {
-            data.kind.storage().is_some_and(Storage::can_move)
-                && !own.is_empty()
-                && moves_anonymous(state, to)
-        });
+        let (movable, left): (Vec<_>, Vec<_>) = unnamed_data(state, service, from)
+            .partition(|data| data.kind.storage().is_some_and(Storage::can_move) && !own.is_empty());
         check_left_data(state, service, &left, request)?;
         volumes.extend(movable.into_iter().map(|data| data.source));
         for (replica, _) in own {
@@ -126,11 +104,8 @@ pub fn survey<'a>(
     check_destination(state, &change).map(|()| (change, users))
 }
 
-/// Call it again after the copies, which can take long.
-///
-/// # Errors
-/// If an anonymous volume moves to a drained node, where it would not bind its replica.
-pub fn check_destination(state: &ClusterState, change: &VolumeMove) -> Result<(), String> {
+/// An anonymous volume on a drained node would not bind its replica.
+fn check_destination(state: &ClusterState, change: &VolumeMove) -> Result<(), String> {
     let is_drained = state.node(change.to).is_some_and(|node| node.availability == Availability::Drained);
     let anonymous = state
         .volumes()
@@ -142,12 +117,6 @@ pub fn check_destination(state: &ClusterState, change: &VolumeMove) -> Result<()
             "{to} is drained, so {name} could not start with its data: run skein node activate {to} first"
         ))
     })
-}
-
-fn moves_anonymous(state: &ClusterState, to: NodeId) -> bool {
-    let agent = state.node(to).map(|node| AgentCapabilities::of_version(&node.description.agent_version));
-    state.supports(Capability::AnonymousVolumeMoves)
-        && agent.is_some_and(|agent| agent.supports(AgentCapability::AnonymousVolumeCopies))
 }
 
 /// The anonymous volumes and host paths that the service needs on the node.
@@ -164,15 +133,13 @@ fn unnamed_data(state: &ClusterState, service: &Service, node: NodeId) -> impl I
 fn replica_nodes<'a>(
     state: &'a ClusterState,
     service: &'a Service,
-    to: NodeId,
 ) -> impl Iterator<Item = ((ServiceId, Slot), NodeId)> {
     let mut slots = state.volumes().known_slots(service.id);
     slots.extend(state.volumes().data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
     // The users of a mirror follow its primary instead.
     let has_data = !service.spec.mode.is_per_node()
         && state.volumes().mirror_of(&service.spec).is_none()
-        && (service.spec.data_mounts().next().is_some()
-            || (service.owner.is_none() && moves_anonymous(state, to)));
+        && (service.spec.data_mounts().next().is_some() || service.owner.is_none());
     slots.into_iter().filter(move |_| has_data).filter_map(|slot| {
         // A pin outlives the last named volume, and then says nothing about the other data.
         let node = match service.spec.has_local_volumes() {
@@ -206,7 +173,7 @@ fn check_service(
     request: MoveRequest<'_>,
 ) -> Result<(), String> {
     let (name, to) = (&service.spec.name, state.node_name(request.to));
-    for ((id, slot), _) in replica_nodes(state, service, request.to).filter(|(_, node)| *node == from) {
+    for ((id, slot), _) in replica_nodes(state, service).filter(|(_, node)| *node == from) {
         if service.owner.is_none() && !state.node(request.to).is_some_and(|node| node.suits(&service.spec)) {
             return Err(format!(
                 "the placement constraints of {name} exclude {to}: change them and deploy, choose another node, or \

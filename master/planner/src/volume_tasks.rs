@@ -18,6 +18,7 @@ pub mod removal;
 mod replication;
 mod restore;
 pub mod restore_request;
+pub mod retirement;
 mod schedule;
 #[cfg(test)]
 mod simulation;
@@ -25,11 +26,7 @@ mod stopping;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::{
     NodeId, ServiceId, Timestamp, VolumeTaskId, instance::Slot, node::Liveness, service::BackupPolicy,
@@ -44,7 +41,10 @@ use skein_master_state::{
 };
 
 use self::catalog::Snapshot;
-pub use self::restore::{sharers, target_volumes};
+pub use self::{
+    operations::OperationKey,
+    restore::{sharers, target_volumes},
+};
 
 /// How often a step is sent to an agent whose connection is lost each time.
 const ATTEMPTS: u32 = 3;
@@ -59,10 +59,10 @@ pub type ReplicaKey = (ServiceId, Slot);
 #[derive(Debug, Clone)]
 pub struct VolumePlanner {
     pub state: Arc<ClusterState>,
-    /// The state's tasks, or the leader's own while masters of version 0.2 cannot replicate them.
+    /// The state's tasks and operations.
     pub tasks: VolumeTasks,
-    /// The connected agents, and whether each runs version 0.3 or later.
-    pub agents: BTreeMap<NodeId, bool>,
+    /// The connected agents.
+    pub agents: BTreeSet<NodeId>,
     /// The tasks for which this leader is waiting on an agent.
     pub calls: BTreeSet<VolumeTaskId>,
     pub now: Timestamp,
@@ -212,7 +212,7 @@ impl VolumePlanner {
             (TaskStep::Starting, work) => {
                 self.is_ready(work.replica()?).then(|| self.enter(task, TaskStep::Loading, Vec::new()))
             }
-            _ if self.calls.contains(&task.id) || !self.agents.contains_key(&task.node) => None,
+            _ if self.calls.contains(&task.id) || !self.agents.contains(&task.node) => None,
             _ if task.attempts >= ATTEMPTS => {
                 let node = self.state.node_name(task.node);
                 Some(self.fail(task, &format!("the connection to {node} was lost {ATTEMPTS} times")))
@@ -392,7 +392,7 @@ impl VolumePlanner {
     }
 
     fn enter(&self, task: &VolumeTask, step: TaskStep, effects: Vec<VolumeEffect>) -> Transition {
-        let calls_agent = step.needs_agent() && self.agents.contains_key(&task.node);
+        let calls_agent = step.needs_agent() && self.agents.contains(&task.node);
         let (attempts, deadline) = (u32::from(calls_agent), self.now + self.limit(task, step));
         Transition {
             calls_agent,

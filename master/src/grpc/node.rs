@@ -21,7 +21,7 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    request::{decode, forward_to_leader::on_leader, read, write::WriteOptions},
+    request::{decode, forward_to_leader::on_leader, read},
     response::{
         page::PageRequest,
         view,
@@ -117,12 +117,6 @@ impl NodeService for Api {
                     check_no_data(&self.store.snapshot(), &node)?;
                 }
                 let kind = CommandKind::DeleteNode { id: node.id, expected, force };
-                // The safeguards prevent a downgrade, so only a removal that will succeed enables them.
-                if self.store.snapshot().recovery().is_some() && !write.validate_only {
-                    let rehearsal = WriteOptions { validate_only: true, ..write.clone() };
-                    rehearsal.run(&self.store, kind.clone()).await?;
-                    self.enable_recovery_safeguards().await?;
-                }
                 write.run(&self.store, kind).await?;
             }
             // This is a retry, and the node has already been removed.
@@ -144,8 +138,7 @@ impl NodeService for Api {
     }
 }
 
-/// Rejects the loss of data unless the user forces it. This is checked here rather than in the state machine,
-/// because masters running an earlier version apply the same command.
+/// Rejects the loss of data unless the user forces it.
 fn check_no_data(state: &ClusterState, node: &Node) -> Result<(), CallError> {
     let Some(obstacle) = view::removal_obstacle(state, node) else { return Ok(()) };
     let name = &node.description.name;
@@ -174,8 +167,8 @@ fn check_no_available_data(state: &ClusterState, id: NodeId) -> Result<(), CallE
     let Some(service) = services_to_move(state, id, false).next() else { return Ok(()) };
     let name = state.node_name(id);
     let message = format!(
-        "{name} has the data of {}, which is highly available: to move it first, run skein node drain {name} with \
-         version 0.7 or later, or call OperationService.DrainNode",
+        "{name} has the data of {}, which is highly available: to move it first, run skein node drain {name}, or \
+         call OperationService.DrainNode",
         service.spec.name
     );
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())

@@ -20,10 +20,7 @@ use std::{pin::Pin, sync::Arc};
 use futures_util::{Stream, StreamExt as _};
 use skein_common::{Violations, service::is_volume_name};
 use skein_master_planner::mirrors;
-use skein_master_state::{
-    ClusterState, Command, CommandKind, command::Actor, storage::data_locations::DataCommand,
-    storage::mirrors::MirrorCommand,
-};
+use skein_master_state::{ClusterState, Command, CommandKind, storage::mirrors::MirrorCommand};
 use skein_proto::v1::{
     self, volume_service_client::VolumeServiceClient, volume_service_server::VolumeService,
 };
@@ -119,10 +116,7 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::MoveVolumesRequest>,
     ) -> RpcResult<Self::MoveVolumesStream> {
-        // The copies would be wasted if the masters could not commit the switch.
-        let switch = Command::by(Actor::User, CommandKind::Data(DataCommand::Adopt(Vec::new())));
-        self.store.check_level(&switch).await.map_err(CallError::from)?;
-        stream_from_leader!(self, request, move_volumes, copy::move_volumes)
+        stream_from_leader!(self, request, move_volumes, operations::move_volumes)
     }
 
     async fn promote_volume(

@@ -24,10 +24,6 @@ pub enum VolumeError {
     Unreachable { node: String, why: String },
     #[error("{node} has not reported its volumes yet: retry, or check it with skein node inspect {node}")]
     NotSurveyed { node: String },
-    #[error("the agent on {node} runs an older version that does not support this: upgrade the agent")]
-    OldAgent { node: String },
-    #[error("the agent on {node} is older than version 0.7, so it cannot move data directly: upgrade it")]
-    NoMoves { node: String },
     #[error("{node}: {reason}")]
     Failed {
         node: String,
@@ -92,9 +88,7 @@ pub(super) fn parts(error: &VolumeError) -> ErrorParts {
         VolumeError::NoTask(_) | VolumeError::NoOperation(_) => (Code::NotFound, "NOT_FOUND"),
         VolumeError::NoBackup { .. } | VolumeError::OtherCluster { .. } => (Code::NotFound, "NO_BACKUP"),
         VolumeError::Stopping => (Code::Unavailable, "STOPPING"),
-        VolumeError::NoMoves { .. } => (Code::FailedPrecondition, "UPGRADE_INCOMPLETE"),
-        VolumeError::OldAgent { .. }
-        | VolumeError::NotReady { .. }
+        VolumeError::NotReady { .. }
         | VolumeError::NoVolumes { .. }
         | VolumeError::NoNode { .. }
         | VolumeError::RecoveryOpen { .. }

@@ -7,7 +7,6 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use skein_common::NodeId;
-use skein_master_state::AgentCapability;
 use skein_proto::v1;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -75,23 +74,15 @@ impl VolumeStreams {
         Ok(ReceiverStream::new(stream))
     }
 
-    /// Checks that the node is connected and supports volume tasks. `name` is the node's name.
+    /// Checks that the node is connected. `name` is the node's name.
     ///
     /// # Errors
     /// Why the node cannot accept a task.
     pub fn check(&self, node: NodeId, name: &str) -> Result<(), VolumeError> {
-        match self
-            .sessions
-            .of(node)
-            .map(|session| session.capabilities.supports(AgentCapability::VolumeTasks))
-        {
-            Some(true) => Ok(()),
-            Some(false) => Err(VolumeError::OldAgent { node: name.to_owned() }),
-            None => {
-                let why = StreamOpenError::NotConnected.to_string();
-                Err(VolumeError::Unreachable { node: name.to_owned(), why })
-            }
-        }
+        self.sessions.of(node).map(drop).ok_or_else(|| VolumeError::Unreachable {
+            node: name.to_owned(),
+            why: StreamOpenError::NotConnected.to_string(),
+        })
     }
 
     /// Runs the task on the node. `name` is the node's name.
@@ -121,11 +112,6 @@ impl VolumeStreams {
             let (node, why) = (name.to_owned(), why.to_string());
             VolumeError::Unreachable { node, why }
         };
-        let lacks =
-            |session: Arc<Mailbox>| !session.capabilities.supports(AgentCapability::ReplicatedVolumes);
-        if !task.replicated_paths.is_empty() && self.sessions.of(node).is_some_and(lacks) {
-            return Err(VolumeError::OldAgent { node: name.to_owned() });
-        }
         let ask = |session: &Mailbox, stream_id| session.ask_volume_task(v1::StartVolumeTask { stream_id });
         let requested = self.request(Some(node), ask).map_err(unreachable)?;
         let mut agent = AgentTask { node: name.to_owned(), ..requested.opened().await.map_err(unreachable)? };

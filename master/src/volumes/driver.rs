@@ -5,12 +5,12 @@
 use std::{collections::BTreeMap, error::Error, sync::Arc};
 
 use skein_common::{NodeId, VolumeTaskId};
-use skein_master_leader::volumes::TICK;
+use skein_master_leader::volumes::{TICK, pause};
 use skein_master_planner::volume_tasks::{StepResult, Transition, VolumePlanner};
 use skein_master_state::{
-    Capability, Command, CommandKind,
+    Command, CommandKind,
     command::Actor,
-    storage::volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
+    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
 use skein_proto::v1;
 use tokio::{
@@ -20,7 +20,6 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{LeaderVolumes, VolumeError, step};
-use crate::legacy;
 
 type CallResult = Result<v1::VolumeTaskResult, VolumeError>;
 
@@ -65,8 +64,7 @@ impl LeaderVolumes {
                 match self.decide(next).await {
                     Ok(true) => {}
                     Ok(false) => {
-                        let pause = self.tasks.lock().pause(&self.store.snapshot());
-                        let _ = timeout(pause, self.wake.notified()).await;
+                        let _ = timeout(pause(&self.store.snapshot()), self.wake.notified()).await;
                     }
                     Err(error) => {
                         tracing::info!(
@@ -78,21 +76,20 @@ impl LeaderVolumes {
                 }
             }
         };
-        stop.run_until_cancelled(futures_util::future::join5(
-            driving,
+        let upkeep = futures_util::future::join5(
             Box::pin(self.delete_expired()),
             Box::pin(self.finish_removals()),
             Box::pin(self.replace_standbys()),
             Box::pin(self.prepare_standbys()),
-        ))
-        .await;
+            Box::pin(self.remove_retired_masters()),
+        );
+        stop.run_until_cancelled(futures_util::future::join(driving, upkeep)).await;
     }
 
     /// The current input for decisions.
     #[must_use]
     pub fn planner(&self) -> VolumePlanner {
-        let agents =
-            self.streams.sessions.nodes().into_iter().map(|node| (node, self.is_current(node))).collect();
+        let agents = self.streams.sessions.nodes().into_iter().collect();
         self.tasks.lock().planner(self.store.snapshot(), agents, self.store.now())
     }
 
@@ -110,7 +107,7 @@ impl LeaderVolumes {
         self.close_finished();
         let Some(next) = decide(&self.planner()).map_err(VolumeError::Rejected)? else { return Ok(false) };
         let task = next.update.task.clone();
-        self.commit(next.update).await?;
+        self.propose(CommandKind::VolumeTask(next.update)).await?;
         self.close_finished();
         match task {
             Some(task) if next.calls_agent => self.start_call(task),
@@ -119,24 +116,6 @@ impl LeaderVolumes {
         }
         self.wake.notify_one();
         Ok(true)
-    }
-
-    async fn commit(&self, update: VolumeUpdate) -> Result<(), VolumeError> {
-        let (task, level) = (update.task.clone(), self.store.snapshot().level());
-        if level.supports(Capability::VolumeTasks) {
-            self.propose(CommandKind::VolumeTask(update)).await?;
-        } else {
-            for command in legacy::replica_commands(update) {
-                self.propose(command).await?;
-            }
-        }
-        let own = &mut self.tasks.lock().unreplicated;
-        if let Some(task) =
-            task.filter(|task| !level.supports(Capability::VolumeTasks) || own.get(task.id).is_some())
-        {
-            own.put(task);
-        }
-        Ok(())
     }
 
     pub(super) async fn propose(&self, kind: CommandKind) -> Result<(), VolumeError> {
@@ -150,7 +129,9 @@ impl LeaderVolumes {
 
     /// Cancels outdated calls, and notifies the followers of finished tasks.
     fn close_finished(&self) {
-        let tasks = self.tasks.lock().close_outdated_calls(&self.store.snapshot());
+        let state = self.store.snapshot();
+        let tasks = state.volume_tasks();
+        self.tasks.lock().close_outdated_calls(&state);
         self.moves.lock().retain(|id, _| tasks.get(*id).is_some_and(|task| task.is_active()));
         self.followers.lock().retain(|id, follower| match tasks.get(*id).filter(|task| !task.is_active()) {
             Some(task) => {

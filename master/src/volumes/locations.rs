@@ -1,19 +1,16 @@
-//! Keeps the state and the nodes in agreement on where data is: surveys nodes, moves volumes, and deletes expired ones.
+//! Keeps the state and the nodes in agreement on where data is: surveys nodes, and deletes expired volumes.
 //!
-//! See `storage_admission` and `volume_move` in `master/planner`, and `volumes` in `master/state`, for the decisions.
+//! See `storage_admission` in `master/planner`, and `volumes` in `master/state`, for the decisions.
 
 use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use skein_common::NodeId;
-use skein_master_planner::{volume_move, volume_tasks::coverage::unclaimed_host_paths};
+use skein_master_planner::volume_tasks::coverage::unclaimed_host_paths;
 use skein_master_state::{
-    AgentCapability, ClusterState, CommandKind,
+    ClusterState,
     state::volumes::HostPath,
-    storage::{
-        data_locations::{DataCommand, VolumeMove},
-        volume_tasks::{CopyWork, RestoreWork, VolumeEffect, VolumeWork},
-    },
+    storage::volume_tasks::{RestoreWork, VolumeEffect, VolumeWork},
 };
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::time::{sleep, timeout};
@@ -70,20 +67,10 @@ impl LeaderVolumes {
         });
         let query = |node_id: String| async move {
             let node = node_id.parse().ok()?;
-            let _not_connected = self.reach(&[node]).await;
-            let unsupported =
-                !self.streams.sessions.of(node)?.capabilities.supports(AgentCapability::StorageSurveys);
-            let result = if unsupported {
-                v1::VolumeTaskResult::default()
-            } else {
-                self.query(node, task.clone()).await.ok()?
-            };
-            let old = || v1::ReplicationSupport {
-                problem: "the agent is older than 0.7 (upgrade it)".to_owned(),
-                free_mib: 0,
-            };
-            let replication = request.checks_replication.then(|| result.replication.unwrap_or_else(old));
-            Some(v1::NodeStorage { node_id, found: result.storage, unsupported, replication })
+            self.reach(&[node]).await.ok()?;
+            let v1::VolumeTaskResult { storage: found, replication, .. } =
+                self.query(node, task.clone()).await.ok()?;
+            Some(v1::NodeStorage { node_id, found, replication, ..Default::default() })
         };
         let queries = stream::iter(request.node_ids).map(|id| timeout(SURVEY_TIMEOUT, query(id)));
         let responses: Vec<_> = queries.buffer_unordered(CONCURRENT_SURVEYS).collect().await;
@@ -115,22 +102,6 @@ impl LeaderVolumes {
                 taken.source
             )))
         })
-    }
-
-    /// Copies the volumes, and then switches their replicas in one command.
-    pub async fn move_volumes(
-        self: &Arc<Self>,
-        change: VolumeMove,
-        on_progress: impl Fn(&str, v1::VolumeProgress) + Send + Sync,
-    ) -> Result<(), VolumeError> {
-        let VolumeMove { from, to, .. } = change;
-        for volume in &change.volumes {
-            let (new_volume, snapshot) = (volume.clone(), String::new());
-            let work = CopyWork { from, volume: volume.clone(), to, new_volume, while_used: false, snapshot };
-            self.execute(VolumeWork::Copy(work), from, |_, progress| on_progress(volume, progress)).await?;
-        }
-        volume_move::check_destination(&self.store.snapshot(), &change).map_err(VolumeError::Rejected)?;
-        self.propose(CommandKind::Data(DataCommand::Move(change))).await
     }
 
     /// Never returns.

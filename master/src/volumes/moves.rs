@@ -6,12 +6,9 @@
 //! See `volume_tasks::moves` in `master/planner` for the steps.
 
 use skein_common::NodeId;
-use skein_master_state::{
-    AgentCapability,
-    storage::{
-        mirrors::{MirrorPhase, protocol::paths},
-        volume_tasks::{MoveWork, TaskStep, VolumeTask},
-    },
+use skein_master_state::storage::{
+    mirrors::{MirrorPhase, protocol::paths},
+    volume_tasks::{MoveWork, TaskStep, VolumeTask},
 };
 use skein_proto::v1::{self, volume_task::Task};
 
@@ -29,16 +26,6 @@ pub(super) struct MoveStreams {
 }
 
 impl LeaderVolumes {
-    /// Waits until the node is connected, and checks that its agent can take part in a move.
-    pub async fn check_mover(&self, node: NodeId) -> Result<(), VolumeError> {
-        self.reach(&[node]).await?;
-        let session = self.streams.sessions.of(node);
-        if session.is_some_and(|session| !session.capabilities.supports(AgentCapability::VolumeMoves)) {
-            return Err(VolumeError::NoMoves { node: self.store.snapshot().node_name(node) });
-        }
-        Ok(())
-    }
-
     pub(super) async fn perform_move(
         &self,
         task: &VolumeTask,
@@ -77,7 +64,7 @@ impl LeaderVolumes {
         let mut wanted: Vec<_> =
             work.replicas.iter().filter(|one| planner.is_wanted(**one)).map(|(id, _)| *id).collect();
         wanted.dedup();
-        self.check_mover(task.node).await?;
+        self.reach(&[task.node]).await?;
         for service in wanted.into_iter().filter_map(|id| planner.state.service(id)) {
             self.holders.images.pull_with_retries(task.node, &service.spec.container).await.map_err(
                 |error| {
@@ -99,7 +86,7 @@ impl LeaderVolumes {
         work: &MoveWork,
         on_mirror: MirrorPhase,
     ) -> Result<AgentTask, VolumeError> {
-        self.check_mover(node).await?;
+        self.reach(&[node]).await?;
         let state = self.store.snapshot();
         let conversion = work.conversion.iter().filter(|one| one.phase == on_mirror);
         let paths = conversion.flat_map(|one| {

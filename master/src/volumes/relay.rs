@@ -72,7 +72,7 @@ impl LeaderVolumes {
             return Ok(self.planner().possible_holders().map(|node| node.id).collect());
         }
         let reached = self.reach(&nodes).await.map_err(|error| unavailable(&error))?;
-        nodes.retain(|node| *node == reached || self.is_current(*node));
+        nodes.retain(|node| *node == reached || self.streams.sessions.of(*node).is_some());
         // Verifications sample both copies over time, and a retry can avoid a corrupt one.
         nodes.shuffle(&mut rand::rng());
         Ok(nodes)
@@ -142,7 +142,7 @@ impl LeaderVolumes {
                 return Err("backups are still stored in the cluster: first change volume_backups.location"
                     .to_owned());
             }
-            if let Some(node) = state.backup_holders().find(|node| !planner.agents.contains_key(&node.id)) {
+            if let Some(node) = state.backup_holders().find(|node| !planner.agents.contains(&node.id)) {
                 return Err(format!(
                     "{} holds backups and is not connected: start or remove it",
                     node.description.name

@@ -1,11 +1,9 @@
 //! Translates the step of a volume task into a request to its agent, and the response into the planner's input.
-//!
-//! Invariant: an agent of version 0.2 never receives a restore whose fields it would ignore.
 
 use skein_common::{NodeId, Timestamp, instance::Slot, service::BackupMethod};
 use skein_master_planner::volume_tasks::{ReplicaKey, StepResult, VolumePlanner, catalog::Snapshot};
 use skein_master_state::{
-    AgentCapability, ClusterState,
+    ClusterState,
     state::Service,
     storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
@@ -15,7 +13,6 @@ use skein_proto::{
 };
 
 use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, repository::repository};
-use crate::legacy;
 
 /// How much of each replica's latest backup a verification reads back.
 const SAMPLE_BYTES: u64 = 64 << 20;
@@ -41,26 +38,10 @@ impl LeaderVolumes {
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
         let name = state.node_name(node);
         self.streams.check(node, &name)?;
-        let is_new = match &task {
-            Task::Restore(one) => one.only_new || !one.path.is_empty() || one.targets != one.volumes,
-            other => matches!(other, Task::Prune(_) | Task::Verify(_)),
-        };
-        if is_new && !self.is_current(node) {
-            return Err(VolumeError::OldAgent { node: name });
-        }
         let is_local = matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_));
         let repository = (!is_local).then(|| repository(state, &self.security)).transpose()?;
         let homes = [super::locations::home_volumes(state, node), host_paths].concat();
-        let stages =
-            matches!(&task, Task::BackUp(one) if matches!(one.consistency, Some(Consistency::Stage(_))));
-        let lacks = |capability| state.node(node).is_some_and(|one| legacy::agent_lacks(one, capability));
         let is_relayed = !is_local && state.settings().config.volume_backups.is_in_cluster();
-        if (lacks(AgentCapability::HomeVolumes) && !is_local && (stages || !homes.is_empty()))
-            || ((is_relayed || matches!(&task, Task::Prune(one) if one.forget))
-                && lacks(AgentCapability::ClusterRepository))
-        {
-            return Err(VolumeError::OldAgent { node: name });
-        }
         let relay = if is_relayed { Some(self.relay_for(&task).await?) } else { None };
         self.streams
             .run(
@@ -86,12 +67,6 @@ impl LeaderVolumes {
         if let VolumeWork::Move(work) = &task.work {
             return Box::pin(self.perform_move(task, work, on_progress)).await;
         }
-        let session = self.streams.sessions.of(task.node);
-        if task.step == TaskStep::Copying
-            && session.is_some_and(|one| !one.capabilities.supports(AgentCapability::MissingPathRestores))
-        {
-            return Ok(v1::VolumeTaskResult::default());
-        }
         if task.step != TaskStep::Opening {
             let (request, paths) = {
                 let planner = self.planner();
@@ -110,8 +85,8 @@ impl LeaderVolumes {
         {
             return self.check_vacant(restore, task.node).await.map(|()| v1::VolumeTaskResult::default());
         }
-        // A restore needs only read access, and an agent of version 0.2 can open a repository only by listing it.
-        let opens = self.is_current(task.node) && !matches!(task.work, VolumeWork::Restore(_));
+        // A restore needs only read access.
+        let opens = !matches!(task.work, VolumeWork::Restore(_));
         if opens {
             self.call(task.node, Task::Open(v1::OpenVolumeRepository {}), &|_| {}).await?;
         }

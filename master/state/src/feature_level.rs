@@ -29,7 +29,7 @@ impl FeatureLevel {
     pub const SIXTH: Self = Self(6);
     /// Version 0.7: the masters finish the workflows that a client starts.
     pub const SEVENTH: Self = Self(7);
-    /// Version 0.8.
+    /// Version 0.8: the masters retire nodes, and run operations for deployers.
     pub const EIGHTH: Self = Self(8);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::EIGHTH;

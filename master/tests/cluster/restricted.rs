@@ -23,7 +23,7 @@ use self::{
 use super::{harness::until, security::AuthenticatedChannel};
 
 /// Viewers can make these calls, unless they are restricted.
-const CLOSED: &str = "GetAlertConfig GetEntryPoint GetOperation GetPool ListOperations ListPools ListPoolHistory SimulatePools";
+const CLOSED: &str = "GetAlertConfig GetEntryPoint GetPool ListPools ListPoolHistory SimulatePools";
 /// Even an admin's replies name no object of a stack, apart from those in the request.
 const WITHOUT_TRACES: &str = "
     GetCaller CreateLoginCode EndSession GetStatus GetMemberStatus GetClusterConfig ListMetrics Evaluate ReadCompose
@@ -69,6 +69,11 @@ fn request(state: &ClusterState, method: &MethodDescriptor, tenant: Tenant) -> V
             ("CancelVolumeTask", "id") => {
                 json!(state.volume_tasks().all().find(|task| task.stack == tenant.stack)?.id.to_string())
             }
+            ("GetOperation" | "CancelOperation", "id") => {
+                let mut all = state.volume_tasks().operations();
+                json!(all.find(|one| one.deployer.as_deref() == Some(tenant.word))?.id.to_string())
+            }
+            ("RestoreNode", "node") => json!("n2"),
             ("SetSecret", "content") => json!("YWJj"),
             ("GetNode", "node") => json!("n1"),
             (_, "service" | "config" | "name" | "subject" | "source" | "target" | "replica") => json!(name),
@@ -152,6 +157,7 @@ async fn check_open(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_rpc_shows_a_restricted_user_another_stack() {
     let fixture = Box::pin(Fixture::start()).await;
+    Box::pin(fixture.restore_lost_node()).await;
     let viewer = fixture.restricted("viewer", Role::Viewer).await;
     let deployer = fixture.restricted("deployer", Role::Deployer).await;
     until("metrics and alerts of both stacks", async || {
@@ -257,5 +263,39 @@ async fn an_instance_of_another_stack_looks_like_an_unknown_one() {
             assert!(reply.code == unknown.code && !reveals, "{rpc} {request}: {reply:?}");
         }
     }
+    fixture.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operations_give_no_role_more_than_the_calls_that_they_replace() {
+    let fixture = Box::pin(Fixture::start()).await;
+    Box::pin(fixture.restore_lost_node()).await;
+    let user =
+        async |name, role| fixture.cluster.channel(0, &fixture.cluster.user(name, role, &[OWN.stack]).await);
+    let (deployer, operator) = (user("ann", Role::Deployer).await, user("bob", Role::Operator).await);
+    fixture.register(3, "m2").await;
+    let traces = Traces::of(&fixture.store().snapshot(), FOREIGN);
+    for (user, name, request, expected) in [
+        (&operator, "RestoreNode", json!({ "node": "n2" }), Code::Ok),
+        (&deployer, "RestoreNode", json!({ "node": "n2" }), Code::Ok),
+        (&deployer, "ListOperations", json!({}), Code::Ok),
+        (&deployer, "RestoreNode", json!({ "node": "n2", "from_cluster": "other" }), Code::PermissionDenied),
+        (&operator, "RetireNode", json!({ "node": "m2", "validate_only": true }), Code::Ok),
+        (&operator, "RetireNode", json!({ "node": "m2" }), Code::PermissionDenied),
+    ] {
+        let reply = call(user, &format!("OperationService/{name}"), &request).await;
+        assert_eq!(reply.code, expected, "{name} {request}: {}", reply.text);
+        assert!(
+            !std::ptr::eq(user, &raw const deployer) || !traces.are_in(&reply, &request),
+            "{}",
+            reply.text
+        );
+    }
+    let state = fixture.store().snapshot();
+    let of_operator = state.volume_tasks().operations().find(|one| one.deployer.is_none()).unwrap();
+    let reply =
+        call(&deployer, "OperationService/CancelOperation", &json!({ "id": of_operator.id.to_string() }))
+            .await;
+    assert_eq!(reply.code, Code::NotFound, "{}", reply.text);
     fixture.cluster.stop().await;
 }

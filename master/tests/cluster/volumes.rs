@@ -23,15 +23,11 @@ use skein_master_state::{
     Command, CommandKind, FeatureLevel,
     command::{Actor, RecoveryCommand},
 };
-use skein_proto::{
-    convert::Hello,
-    v1::{
-        self, cluster_service_client::ClusterServiceClient, copy_volume_response::News as CopyNews,
-        create_volume_backup_response::News as BackupNews,
-        restore_volume_backup_response::News as RestoreNews, secret_service_client::SecretServiceClient,
-        service_service_client::ServiceServiceClient, session_response::Message,
-        volume_service_client::VolumeServiceClient, volume_task::Task,
-    },
+use skein_proto::v1::{
+    self, cluster_service_client::ClusterServiceClient, copy_volume_response::News as CopyNews,
+    create_volume_backup_response::News as BackupNews, restore_volume_backup_response::News as RestoreNews,
+    secret_service_client::SecretServiceClient, service_service_client::ServiceServiceClient,
+    session_response::Message, volume_service_client::VolumeServiceClient, volume_task::Task,
 };
 use skein_security::ClusterKey;
 use tempfile::TempDir;
@@ -99,12 +95,8 @@ fn channel(master: &MasterHandle) -> Channel {
 
 /// Connects the agent of node `n<number>`, which executes assignments and tasks until it is aborted or the test ends.
 async fn agent(master: &MasterHandle, number: u64, repository: &SharedFakeRepository) -> JoinHandle<()> {
-    agent_as(master, hello(number), repository).await
-}
-
-async fn agent_as(master: &MasterHandle, hello: Hello, repository: &SharedFakeRepository) -> JoinHandle<()> {
     let (address, repository) = (master.api_address(), repository.clone());
-    let (mut agent, _) = ScriptedAgent::join(address, hello).await;
+    let (mut agent, _) = ScriptedAgent::join(address, hello(number)).await;
     let name = agent.hello.description.name.clone();
     tokio::spawn(async move {
         let mut beat = tokio::time::interval(Duration::from_millis(300));
@@ -158,15 +150,21 @@ async fn serve(address: SocketAddr, stream_id: String, node: String, repository:
         let copying = repository.lock().unwrap().copying.clone();
         drop(copying.read().await);
     }
+    if let Some(Task::ReceiveVolumes(_)) = task.task {
+        let copying = repository.lock().unwrap().copying.clone();
+        drop(copying.read().await);
+        said.send(v1::ServeVolumeTaskRequest { caught_up: true, ..Default::default() }).await.unwrap();
+    }
     let answer = repository.lock().unwrap().carry_out(&node, task);
     // The master may have stopped. Otherwise it closes the call when it receives the response.
     let _ = said.send(answer).await;
-    let _end = orders.message().await;
+    while let Ok(Some(_)) = orders.message().await {}
 }
 
 impl FakeBackupRepository {
     fn carry_out(&mut self, node: &str, task: v1::VolumeTask) -> v1::ServeVolumeTaskRequest {
-        self.tasks.push((node.to_owned(), task.clone()));
+        // Every deployment surveys the nodes.
+        self.tasks.extend((kind(&task) != "survey").then(|| (node.to_owned(), task.clone())));
         if let Some((_, error)) = self.problem.filter(|(failing, _)| *failing == kind(&task)) {
             let (error, unchanged) = (error.to_owned(), !self.changes);
             return v1::ServeVolumeTaskRequest { error, unchanged, ..Default::default() };
@@ -199,9 +197,6 @@ impl FakeBackupRepository {
             Task::Restore(v1::RestoreVolumes { volumes, .. }) => {
                 result.moved_aside = volumes.iter().map(|name| format!("{name}.before")).collect();
             }
-            Task::Survey(_) | Task::SendVolumes(_) | Task::ReceiveVolumes(_) => {
-                unreachable!("these agents do not announce it")
-            }
             Task::ListVolumes(_) if self.removed.iter().any(|removed| removed == node) => {}
             Task::ListVolumes(v1::ListNodeVolumes { name, .. }) if !["", "data"].contains(&name.as_str()) => {
             }
@@ -214,7 +209,13 @@ impl FakeBackupRepository {
                 let id = "c0ffee".to_owned();
                 result.backups.push(v1::VolumeBackup { id, size_bytes: 1024, ..Default::default() });
             }
-            Task::Open(_) | Task::Prune(_) | Task::RestoreCopy(_) | Task::DeleteCopy(_) => {}
+            Task::Open(_)
+            | Task::Prune(_)
+            | Task::RestoreCopy(_)
+            | Task::DeleteCopy(_)
+            | Task::Survey(_)
+            | Task::SendVolumes(_)
+            | Task::ReceiveVolumes(_) => {}
         }
         v1::ServeVolumeTaskRequest { result: Some(result), ..Default::default() }
     }
@@ -417,7 +418,6 @@ async fn volume_copy_cleans_up_the_repository() {
     let (repository, channel) = (SharedFakeRepository::default(), channel(&master));
     agent(&master, 1, &repository).await;
     agent(&master, 2, &repository).await;
-    agent_as(&master, Hello { runs_volume_tasks: false, ..hello(3) }, &repository).await;
     let mut volumes = VolumeServiceClient::new(channel.clone());
     let refused = copy(&mut volumes, "n2", "new").await.unwrap_err();
     assert_eq!(reason(&refused), (Code::FailedPrecondition, "NO_REPOSITORY".to_owned()));
@@ -425,8 +425,6 @@ async fn volume_copy_cleans_up_the_repository() {
     set_location(&channel).await;
     set_password(&channel).await;
 
-    let refused = copy(&mut volumes, "n3", "new").await.unwrap_err();
-    assert!(refused.message().contains("the agent on n3 runs an older version"), "{refused}");
     let refused = copy(&mut volumes, "n2", "../new").await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
     let refused = copy(&mut volumes, "n2", "data").await.unwrap_err();

@@ -27,9 +27,7 @@ async fn append(data: &Path, number: u64) {
     let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
     let entry = Entry {
         log_id: log_id(term_of(&last), last.index + 1),
-        payload: Payload::Normal(
-            Proposal::encode(register(number), skein_master_state::FeatureLevel::FIRST).unwrap(),
-        ),
+        payload: Payload::Normal(Proposal::encode(register(number)).unwrap()),
     };
     log.blocking_append([entry]).await.unwrap();
     drop(log);

@@ -9,10 +9,11 @@ use std::{
 };
 
 use clap_complete::ArgValueCompleter;
+use skein_common::node::hosts_master;
 use skein_output::node::{describe_data, name, needed_data};
 use skein_proto::{
     convert::duration_to_wire,
-    v1::{Availability, DataKind, DataNeed, DrainNodeRequest, Node},
+    v1::{Availability, DataKind, DataNeed, DrainNodeRequest, Member, Node},
 };
 
 use crate::{
@@ -228,7 +229,7 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
                 let known = app.api.node(&node).await.unwrap_or_default();
                 remove(app, &node, args.force).await?;
                 let members = app.api.status().await.unwrap_or_default().members;
-                let master = retire::master_of(&known, &members);
+                let master = master_of(&known, &members);
                 let lost = if args.force { report_loss(app, known).await } else { String::new() };
                 app.report(&format!("{node} removed{lost}\n"))?;
                 if let Some(master) = master {
@@ -244,6 +245,11 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
             Ok(())
         }
     }
+}
+
+fn master_of<'a>(node: &Node, members: &'a [Member]) -> Option<&'a Member> {
+    let machine = (name(node), node.description.as_ref()?.address.as_str());
+    members.iter().find(|one| hosts_master(machine, &one.name, [&one.cluster_address, &one.api_address]))
 }
 
 async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
@@ -318,8 +324,7 @@ async fn plan_moves(
 }
 
 fn is_obstacle(failure: &Failure) -> bool {
-    !failure.lacks_operations()
-        && matches!(failure, Failure::Refused(why) if why.code == tonic::Code::FailedPrecondition)
+    matches!(failure, Failure::Refused(why) if why.code == tonic::Code::FailedPrecondition)
 }
 
 /// Warns of the data that existed only on a removed node, and returns it as the end of the command's report.

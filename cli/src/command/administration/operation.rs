@@ -2,7 +2,7 @@
 
 use crate::{app::App, failure::Failure};
 
-/// Show or cancel operations, such as a move of data or the restore of a node
+/// Show or cancel operations, such as a move of data, or the restore or retirement of a node
 ///
 /// The masters finish an operation even if the command that started it exits.
 #[derive(Debug, clap::Subcommand)]

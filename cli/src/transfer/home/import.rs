@@ -98,10 +98,7 @@ impl SettledHome {
                 live: true,
                 ..Default::default()
             };
-            match app.api.move_data(request).await {
-                Err(failure) if failure.lacks_operations() => break,
-                started => progress::moves::follow(app, started?).await?,
-            }
+            progress::moves::follow(app, app.api.move_data(request).await?).await?;
             has_moved = true;
         }
         Ok(has_moved)

@@ -155,7 +155,7 @@ fn refuse(callers: impl IntoIterator<Item = oneshot::Sender<RaftWriteResult>>, f
 
 #[cfg(test)]
 mod tests {
-    use skein_master_state::{Command, CommandKind, FeatureLevel, command::Actor};
+    use skein_master_state::{Command, CommandKind, command::Actor};
     use tokio::time::sleep_until;
 
     use super::*;
@@ -166,9 +166,7 @@ mod tests {
         let start = Instant::now();
         for at in arrivals {
             let (batches, at) = (ProposalQueue(sender.clone()), start + Duration::from_millis(*at));
-            let proposal =
-                Proposal::encode(Command::by(Actor::User, CommandKind::StopRebalance), FeatureLevel::NEWEST)
-                    .unwrap();
+            let proposal = Proposal::encode(Command::by(Actor::User, CommandKind::StopRebalance)).unwrap();
             tokio::spawn(async move {
                 sleep_until(at).await;
                 batches.write(proposal).await

@@ -94,7 +94,7 @@ impl Store {
         let inner = &*self.0;
         let mut deadline = Instant::now() + LEADER_TIMEOUT;
         inner.wait_for_leader(deadline).await;
-        let proposal = Proposal::encode(Command { at: self.now(), ..command }, self.snapshot().level())?;
+        let proposal = Proposal::encode(Command { at: self.now(), ..command })?;
         if proposal.bytes().len() > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge { bytes: proposal.bytes().len() });
         }

@@ -261,14 +261,15 @@ fn volumes_move_together_and_only_if_nothing_has_run_since_the_copy() {
         ids.iter().for_each(|id| cluster.scale(*id, replicas));
         cluster.settle();
     };
-    assert!(volume_move::plan(&cluster.state, request).unwrap_err().contains("stop it first"));
+    assert!(!volume_move::survey(&cluster.state, request).unwrap().1.is_empty());
     scale(cluster, 0);
-    let outdated = volume_move::plan(&cluster.state, request).unwrap();
+    let outdated = volume_move::survey(&cluster.state, request).unwrap().0;
     assert_eq!(outdated.volumes, ["files", "rows"]);
     scale(cluster, 1);
     scale(cluster, 0);
     assert!(cluster.apply(CommandKind::Data(DataCommand::Move(outdated))).outcome.is_err());
-    let current = CommandKind::Data(DataCommand::Move(volume_move::plan(&cluster.state, request).unwrap()));
+    let current =
+        CommandKind::Data(DataCommand::Move(volume_move::survey(&cluster.state, request).unwrap().0));
     assert_eq!([1, 2].map(|_| cluster.apply(current.clone()).outcome.is_ok()), [true, false]);
     scale(cluster, 1);
     assert_eq!(ids.map(|id| node_of(cluster, id)), [Some(request.to); 2]);
@@ -308,13 +309,13 @@ fn an_anonymous_volume_moves_with_its_stopped_replica() {
         report_volume(&mut cluster, db, true, "");
         let to = cluster.state.nodes().map(|node| node.id).find(|id| *id != from).unwrap();
         let request = MoveRequest { target: "db", from: None, to, accepts_change: false };
-        assert!(volume_move::plan(&cluster.state, request).unwrap_err().contains("stop it first"));
+        assert!(!volume_move::survey(&cluster.state, request).unwrap().1.is_empty());
         cluster.scale(db, 0);
         cluster.settle();
         cluster.set_availability(to, Availability::Drained);
-        assert!(volume_move::plan(&cluster.state, request).unwrap_err().contains("is drained"));
+        assert!(volume_move::survey(&cluster.state, request).unwrap_err().contains("is drained"));
         cluster.set_availability(to, Availability::Active);
-        let mut change = volume_move::plan(&cluster.state, request).unwrap();
+        let mut change = volume_move::survey(&cluster.state, request).unwrap().0;
         assert_eq!(change.volumes, [&["data"], named].concat());
         cluster.accept(CommandKind::Data(DataCommand::Move(change.clone())));
         cluster.scale(db, 1);
@@ -336,12 +337,14 @@ fn a_confirmed_move_takes_all_users_of_a_host_path_along() {
     let (ids, cluster) = (specs.map(|spec| site.runs_on(spec, "n1")), &mut site.cluster);
     let request = MoveRequest { target: "web", from: None, to: cluster.node("n3"), accepts_change: true };
     for id in ids {
-        assert!(volume_move::plan(&cluster.state, request).is_err());
+        assert!(!volume_move::survey(&cluster.state, request).unwrap().1.is_empty());
         cluster.scale(id, 0);
         cluster.settle();
     }
-    assert!(volume_move::plan(&cluster.state, MoveRequest { accepts_change: false, ..request }).is_err());
-    cluster.accept(CommandKind::Data(DataCommand::Move(volume_move::plan(&cluster.state, request).unwrap())));
+    assert!(volume_move::survey(&cluster.state, MoveRequest { accepts_change: false, ..request }).is_err());
+    cluster.accept(CommandKind::Data(DataCommand::Move(
+        volume_move::survey(&cluster.state, request).unwrap().0,
+    )));
     cluster.scale(ids[1], 1);
     assert_eq!(node_of(cluster, ids[1]), Some(request.to));
 }

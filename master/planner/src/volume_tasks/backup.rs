@@ -14,7 +14,6 @@ use skein_common::{
     service::{BackupMethod, ServiceSpec},
 };
 use skein_master_state::{
-    Capability,
     state::DataKind,
     storage::{
         volume_backups::{SavedBackup, StopCause, VolumeChange},
@@ -160,9 +159,7 @@ impl VolumePlanner {
                 && period(last.at) == period(self.now)
                 && last.complete_at.is_none_or(|at| self.now.since(at) > LASTING_OMISSION)
         });
-        has_both
-            && self.state.supports(Capability::BackupContents)
-            && known.failure.is_some_and(|failure| is_recent || failure.count > 1)
+        has_both && known.failure.is_some_and(|failure| is_recent || failure.count > 1)
     }
 
     /// An incomplete backup is still the latest one, so it is not retried before the next scheduled time.
@@ -171,7 +168,7 @@ impl VolumePlanner {
         let mut effects = self.end_backup(task, replica, VolumeChange::BackedUp { at });
         let known = self.state.volumes().backups_of(service, slot);
         let omits_host_paths = matches!(task.work, VolumeWork::Backup { omits_host_paths: true, .. });
-        if let Some(saved) = saved.filter(|_| self.state.supports(Capability::BackupContents)) {
+        if let Some(saved) = saved {
             let earlier = known.latest().map_or(known.last, |last| last.complete_at);
             let backup = SavedBackup {
                 at,

@@ -312,10 +312,9 @@ impl VolumePlanner {
         let state = &*self.state;
         let is_missing = |task: &VolumeTask| {
             let VolumeWork::Backup { service, slot, .. } = task.work else { return false };
-            // A verification does not cover what an agent of version 0.2 has saved.
             task.step == TaskStep::Succeeded
                 && task.deadline < verification.created_at
-                && self.agents.get(&task.node) == Some(&true)
+                && self.agents.contains(&task.node)
                 && state.volumes().backups_of(service, slot).last.is_some()
                 && !sampled.iter().any(|one| one.is_of_replica(state, (service, slot)))
         };

@@ -75,7 +75,7 @@ pub fn write_targets(state: &ClusterState) -> Result<Vec<NodeId>, String> {
 
 fn too_few_nodes(state: &ClusterState) -> String {
     format!(
-        "the backups must be stored on {} of the nodes, but fewer are connected, run version 0.6 or later and have \
+        "the backups must be stored on {} of the nodes, but fewer are connected and have \
          space: check skein node ls and skein volume tasks, free disk space, or raise volume_backups.disk_percent",
         required_copies(state)
     )

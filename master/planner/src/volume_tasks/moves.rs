@@ -181,7 +181,7 @@ impl VolumePlanner {
     }
 
     /// The planner may not have created the successor of a stopped instance yet.
-    fn awaits_placement(&self, (id, slot): ReplicaKey) -> bool {
+    pub(super) fn awaits_placement(&self, (id, slot): ReplicaKey) -> bool {
         let Some(service) = self.state.service(id) else { return false };
         let wanted =
             || self.state.instances_of(id).filter(|one| one.desired == DesiredState::Run && !one.lost);

@@ -6,22 +6,27 @@
 mod order;
 mod step;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use skein_common::{
-    NodeId, OperationId, Timestamp,
+    NodeId, OperationId, ServiceId, Timestamp,
+    access::{Caller, User},
     instance::Slot,
     node::{Liveness, Node},
 };
 use skein_master_state::{
     ClusterState,
+    authorization::authorize_backup,
     state::{DataKind, DataNeed, NodeData, volumes::is_host_path_name},
-    storage::operations::{NodeRestore, Operation, OperationKind, OperationState, OperationStep, StepWork},
+    storage::operations::{NodeRestore, Operation, OperationKind, OperationStep, StepWork},
 };
 
 use self::order::{Candidate, Content};
 use super::{
-    ReplicaKey, VolumePlanner,
+    OperationKey, ReplicaKey, VolumePlanner,
     catalog::Snapshot,
     restore_request::{Replica, RestoreError, RestoreRequest},
 };
@@ -35,15 +40,27 @@ pub struct NodeRestoreRequest<'a> {
     pub at: Option<Timestamp>,
     /// Empty = this cluster.
     pub from_cluster: &'a str,
+    /// Limits the operation to the replicas that this user may restore.
+    pub deployer: Option<&'a Arc<User>>,
+}
+
+impl NodeRestoreRequest<'_> {
+    #[must_use]
+    pub fn may_restore(&self, state: &ClusterState, service: ServiceId) -> bool {
+        self.deployer.is_none_or(|user| authorize_backup(&Caller::User(user.clone()), state, service).is_ok())
+    }
 }
 
 impl VolumePlanner {
-    /// The operation that a retry has started, or else the node's active one, whatever its options are.
+    /// The operation that a retry has started, or else the node's active one, whatever its options are. Each
+    /// deployer has a separate one, which is safe because a step skips a replica that another restore has handled.
     #[must_use]
     pub fn existing_restore(&self, request: &NodeRestoreRequest<'_>) -> Option<&Operation> {
         let active = self.tasks.active_operations().find(|operation| {
             let OperationKind::RestoreNode(restore) = operation.kind else { return false };
-            restore.node == request.node && operation.canceled.is_none()
+            restore.node == request.node
+                && operation.canceled.is_none()
+                && operation.deployer.as_ref() == request.deployer.map(|user| &user.name)
         });
         self.tasks.operation(request.id).or(active)
     }
@@ -91,11 +108,12 @@ impl VolumePlanner {
             .filter(|backup| backup.is_local(state) || backup.cluster == from_cluster)
             .collect();
         let data = needed_data(state, node.id);
-        let replicas = if is_rebuilt {
+        let mut replicas = if is_rebuilt {
             of_rebuilt_node(state, node, &eligible)
         } else {
             of_lost_node(state, &data, &eligible)
         };
+        replicas.retain(|replica| request.may_restore(state, replica.service.id));
         if is_rebuilt && replicas.is_empty() {
             return Err(format!(
                 "{target} is up, and its volumes are newer than their backups: to restore one anyway, run skein \
@@ -114,15 +132,10 @@ impl VolumePlanner {
         let steps = ordered.map(|(index, after)| OperationStep { after, ..steps[index].clone() }).collect();
         let to = to.or(is_rebuilt.then_some(node.id));
         let kind = OperationKind::RestoreNode(NodeRestore { node: node.id, is_rebuilt, to });
+        let deployer = request.deployer.map(|user| user.name.clone());
         Ok(Operation {
-            id,
-            kind,
-            target,
-            fingerprint,
-            steps,
-            canceled: None,
-            created_at: self.now,
-            finished_at: None,
+            deployer,
+            ..self.new_operation(OperationKey { id, fingerprint }, kind, target, steps)
         })
     }
 }
@@ -245,16 +258,8 @@ fn plan_step(
         }
         Err(error) => (None, explain(error)),
     };
-    OperationStep {
-        target: replica.name.clone(),
-        work: StepWork::Restore { service: replica.service.id, slot: replica.slot, backup },
-        after: Vec::new(),
-        state: OperationState::Waiting,
-        task: None,
-        node: None,
-        message,
-        notes: Vec::new(),
-    }
+    let work = StepWork::Restore { service: replica.service.id, slot: replica.slot, backup };
+    OperationStep { message, ..OperationStep::new(replica.name.clone(), work) }
 }
 
 fn candidate(

@@ -1,12 +1,15 @@
 //! The transitions that all kinds of operations share: steps start in their order, follow their tasks, and are canceled.
 //!
-//! Invariant: a step waits only for tasks and unresponsive nodes, each with a deadline, so every operation finishes.
+//! Invariant: everything that a step waits for has a deadline, so every operation finishes.
 //!
-//! See `node_restore` and `moves` for what a step does, and `docs/design/operations.md` for the rationale.
+//! See `node_restore`, `moves` and `retirement` for what a step does, and `docs/design/operations.md` for the rationale.
 
 use std::sync::Arc;
 
-use skein_common::{OperationId, VolumeTaskId};
+use skein_common::{
+    OperationId, VolumeTaskId,
+    access::{Caller, Role},
+};
 use skein_master_state::storage::{
     operations::{Operation, OperationKind, OperationState, OperationStep, StepWork},
     volume_tasks::{TaskStep, VolumeEffect, VolumeTask},
@@ -17,13 +20,23 @@ use super::{Transition, VolumePlanner, shortened};
 /// Every change of a step replicates the whole operation, so its size is limited.
 const MAX_NOTES: usize = 8;
 
+/// Identifies a request, so that a retry or a repeated command finds its operation.
+#[derive(Debug, Clone, Copy)]
+pub struct OperationKey {
+    pub id: OperationId,
+    pub fingerprint: u64,
+}
+
 /// What to do with a step whose predecessors have finished.
 pub(super) enum StepStart {
     Wait,
     /// The transition that creates its task.
     Run(Transition),
+    /// It has these effects, and then waits for their result without a task.
+    Begin(Vec<VolumeEffect>),
     /// It consists of these effects.
     Done(Vec<VolumeEffect>),
+    DoneWithNotes(Vec<String>),
     /// It is no longer necessary.
     Skip {
         reason: String,
@@ -32,6 +45,26 @@ pub(super) enum StepStart {
 }
 
 impl VolumePlanner {
+    pub(super) const fn new_operation(
+        &self,
+        OperationKey { id, fingerprint }: OperationKey,
+        kind: OperationKind,
+        target: String,
+        steps: Vec<OperationStep>,
+    ) -> Operation {
+        Operation {
+            id,
+            kind,
+            target,
+            fingerprint,
+            steps,
+            canceled: None,
+            created_at: self.now,
+            finished_at: None,
+            deployer: None,
+        }
+    }
+
     /// Stores a planned operation, which [`Self::next`] then advances.
     #[must_use]
     pub fn start_operation(&self, operation: Operation) -> Transition {
@@ -55,43 +88,84 @@ impl VolumePlanner {
 
     fn advance_step(&self, operation: &Operation, position: usize, id: VolumeTaskId) -> Option<Transition> {
         let step = &operation.steps[position];
-        let end = |state, message: &str, mut effects: Vec<VolumeEffect>| {
-            let ended = OperationStep { state, message: shortened(message), ..step.clone() };
-            effects.push(self.store_step(operation, position, ended));
-            Some(self.record(effects))
-        };
         // A recovery cancels tasks without a transition, which leaves their steps running.
         let has_task = step.task.and_then(|id| self.tasks.get(id)).is_some_and(|task| task.is_active());
         if step.is_finished() || has_task {
             return None;
         }
-        if let Some(reason) = &operation.canceled {
-            return end(OperationState::Canceled, reason, Vec::new());
+        let is_next = step.after.iter().all(|earlier| operation.steps[*earlier].is_finished());
+        let abandoned = || is_next.then(|| self.reason_to_abandon(operation, step)).flatten();
+        if let Some(reason) = operation.canceled.clone().or_else(abandoned) {
+            return Some(self.end_step(operation, position, OperationState::Canceled, &reason));
         }
-        if !step.after.iter().all(|earlier| operation.steps[*earlier].is_finished()) {
-            return None;
-        }
-        let start = match (&step.work, operation.kind) {
-            (StepWork::Restore { service, slot, .. }, OperationKind::RestoreNode(restore)) => {
-                self.start_restore_step(restore, step, (*service, *slot), id)
+        let mut changed = step.clone();
+        let mut next = match is_next.then(|| self.start_step(operation, step, id))? {
+            Ok(StepStart::Wait) => return None,
+            Err(reason) => return Some(self.end_step(operation, position, OperationState::Failed, &reason)),
+            Ok(StepStart::Run(next)) => {
+                (changed.state, changed.task) = (OperationState::Running, Some(id));
+                changed.node = next.update.task.as_ref().map(|task| task.node);
+                next
             }
-            (StepWork::Restore { .. }, _) => Err("the operation does not restore a node".to_owned()),
+            Ok(StepStart::Begin(effects)) => {
+                (changed.state, changed.started_at) = (OperationState::Running, Some(self.now));
+                self.record(effects)
+            }
+            Ok(StepStart::Done(effects)) => {
+                changed.state = OperationState::Succeeded;
+                self.record(effects)
+            }
+            Ok(StepStart::DoneWithNotes(notes)) => {
+                (changed.state, changed.notes) = (OperationState::Succeeded, notes);
+                changed.notes.truncate(MAX_NOTES);
+                self.record(Vec::new())
+            }
+            Ok(StepStart::Skip { reason, effects }) => {
+                (changed.state, changed.message) = (OperationState::Skipped, shortened(&reason));
+                self.record(effects)
+            }
+        };
+        next.update.effects.push(self.store_step(operation, position, changed));
+        Some(next)
+    }
+
+    fn start_step(
+        &self,
+        operation: &Operation,
+        step: &OperationStep,
+        id: VolumeTaskId,
+    ) -> Result<StepStart, String> {
+        match (&step.work, operation.kind) {
+            (StepWork::Restore { service, slot, .. }, OperationKind::RestoreNode(restore)) => {
+                self.start_restore_step(restore, &self.caller_of(operation)?, step, (*service, *slot), id)
+            }
+            (StepWork::Retire(work), OperationKind::RetireNode(retirement)) => {
+                self.continue_retirement(retirement, step, work)
+            }
+            (StepWork::Restore { .. } | StepWork::Retire(_), _) => {
+                Err("the step belongs to another kind of operation".to_owned())
+            }
             (StepWork::Move(work), _) => self.start_move_step(&step.target, work, id),
             (StepWork::Drain(drain), _) => self.start_drain_step(*drain),
-        };
-        match start {
-            Ok(StepStart::Wait) => None,
-            Ok(StepStart::Run(mut next)) => {
-                let node = next.update.task.as_ref().map(|task| task.node);
-                let running =
-                    OperationStep { state: OperationState::Running, task: Some(id), node, ..step.clone() };
-                next.update.effects.push(self.store_step(operation, position, running));
-                Some(next)
-            }
-            Ok(StepStart::Done(effects)) => end(OperationState::Succeeded, "", effects),
-            Ok(StepStart::Skip { reason, effects }) => end(OperationState::Skipped, &reason, effects),
-            Err(reason) => end(OperationState::Failed, &reason, Vec::new()),
         }
+    }
+
+    /// A deployer's permissions may have been reduced since the request, and the services may have changed.
+    fn caller_of(&self, operation: &Operation) -> Result<Caller, String> {
+        let Some(name) = &operation.deployer else { return Ok(Caller::Root) };
+        let user = self.state.access().users.get(name).cloned().map(Caller::User);
+        user.filter(|user| user.is(Role::Deployer)).ok_or_else(|| format!("{name} is no longer a deployer"))
+    }
+
+    pub(super) fn end_step(
+        &self,
+        operation: &Operation,
+        position: usize,
+        state: OperationState,
+        message: &str,
+    ) -> Transition {
+        let ended = OperationStep { state, message: shortened(message), ..operation.steps[position].clone() };
+        self.record(vec![self.store_step(operation, position, ended)])
     }
 
     /// Why the task's operation no longer wants it. A replica that has already moved still needs its dump.

@@ -1,5 +1,5 @@
-//! Replicas that wait for a backup or restore that has no task: its leader could not replicate tasks, or the state was
-//! restored from a backup.
+//! Replicas that wait for a backup or restore that has no task: the state was restored from a backup, or comes from
+//! version 0.2, which did not store tasks.
 //!
 //! Invariant: a restore that is found in a restored state never runs again, because it may have finished long ago.
 

@@ -9,10 +9,7 @@ use skein_common::{
     NodeId,
     node::{Liveness, Node},
 };
-use skein_master_state::{
-    AgentCapabilities, AgentCapability,
-    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
-};
+use skein_master_state::storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork};
 
 use super::{
     VolumePlanner,
@@ -53,12 +50,10 @@ impl VolumePlanner {
         self.state.settings().config.volume_backups.is_in_cluster()
     }
 
-    /// The connected nodes whose agents can store and use the repository.
+    /// The nodes that are connected and not down.
     pub fn possible_holders(&self) -> impl Iterator<Item = &Node> {
-        self.agents.keys().filter_map(|id| self.state.node(*id)).map(AsRef::as_ref).filter(|node| {
-            let agent = AgentCapabilities::of_version(&node.description.agent_version);
-            node.liveness != Liveness::Down && agent.supports(AgentCapability::ClusterRepository)
-        })
+        let connected = self.agents.iter().filter_map(|id| self.state.node(*id));
+        connected.map(AsRef::as_ref).filter(|node| node.liveness != Liveness::Down)
     }
 
     /// Whether the tasks must not use the repository concurrently.
@@ -152,6 +147,6 @@ impl VolumePlanner {
     }
 
     fn absent_holders(&self) -> impl Iterator<Item = &Node> {
-        self.state.backup_holders().filter(|node| !self.agents.contains_key(&node.id))
+        self.state.backup_holders().filter(|node| !self.agents.contains(&node.id))
     }
 }

@@ -5,7 +5,7 @@
 
 use skein_common::{NodeId, instance::Slot, service::BackupMethod};
 use skein_master_state::{
-    Capability, ClusterState,
+    ClusterState,
     state::{Service, volumes::HostPath},
     storage::{
         volume_backups::{StopCause, VolumeChange},
@@ -329,11 +329,7 @@ impl VolumePlanner {
             .replicas_of(task)
             .into_iter()
             .any(|(id, slot)| self.state.volumes().stopped_for(id, slot).is_some());
-        if task.step == TaskStep::Queued
-            && !restore.path.is_empty()
-            && !is_held
-            && self.state.supports(Capability::MissingPathRestores)
-        {
+        if task.step == TaskStep::Queued && !restore.path.is_empty() && !is_held {
             return self.enter(task, TaskStep::Copying, Vec::new());
         }
         let stop = |replica| {

@@ -101,7 +101,7 @@ impl VolumePlanner {
                     .active()
                     .any(|one| is_restore(one) && one.node == node && one.step < TaskStep::Stopping)
             };
-            if lost.target.as_ref().is_ok_and(|node| !self.agents.contains_key(node) || is_starting(*node)) {
+            if lost.target.as_ref().is_ok_and(|node| !self.agents.contains(node) || is_starting(*node)) {
                 return None;
             }
             let started = lost.target.and_then(|node| self.submit(id, VolumeWork::Restore(work), node));
@@ -123,7 +123,7 @@ impl VolumePlanner {
         if busy().count() >= SCHEDULED_BACKUPS {
             return None;
         }
-        let is_free = |node| self.agents.contains_key(&node) && busy().all(|task| task.node != node);
+        let is_free = |node| self.agents.contains(&node) && busy().all(|task| task.node != node);
         let due = due(&self.state, self.now)
             .into_iter()
             .find(|due| is_free(due.node) && !moving.contains(&(due.service, due.slot)))?;
@@ -155,8 +155,7 @@ impl VolumePlanner {
             .map(AsRef::as_ref)
     }
 
-    /// The latest backup of a service, with a node that can reach the repository. An agent of version 0.2 is not
-    /// eligible, because it would also prune the backups of other clusters.
+    /// The latest backup of a service, with a node that can reach the repository.
     fn latest_backup(&self, service: &Service) -> Option<(Timestamp, NodeId)> {
         if service.deleting
             || (self.state.backup_policy(service).is_none() && !service.spec.has_local_volumes())
@@ -180,7 +179,7 @@ impl VolumePlanner {
     }
 
     fn can_maintain(&self, node: NodeId) -> bool {
-        self.agents.get(&node) == Some(&true)
+        self.agents.contains(&node)
             && self.state.node(node).is_some_and(|node| node.liveness == Liveness::Ready)
     }
 

@@ -14,7 +14,7 @@ use std::{
 
 use skein_common::{ClusterId, NodeId, VolumeTaskId, random::SplitMix64, service::ServiceSpec};
 use skein_master_state::{
-    Capability, CommandKind, FeatureLevel,
+    CommandKind, FeatureLevel,
     storage::{
         volume_backups::VolumeChange,
         volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeTasks, VolumeUpdate, VolumeWork},
@@ -60,10 +60,8 @@ struct Simulation {
     repository: Vec<(Snapshot, u64)>,
     /// The lineages that the user wants to keep.
     wanted: BTreeSet<u64>,
-    wants_everything: bool,
     /// The leader's memory.
     calls: BTreeMap<VolumeTaskId, Arc<VolumeTask>>,
-    unreplicated: VolumeTasks,
     /// An update that may reach the log late, or a second time.
     delayed: Option<VolumeUpdate>,
     has_faults: bool,
@@ -74,15 +72,11 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64, without: Option<Safeguard>) -> Self {
         let (mut random, mut cluster) = (SplitMix64::new(seed), Cluster::new(3));
-        let level = match random.below(5) {
-            0 => FeatureLevel::SECOND,
-            1 => FeatureLevel::THIRD,
-            _ => FeatureLevel::NEWEST,
-        };
+        let level = FeatureLevel::NEWEST;
         cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level, routed: false });
         let spec = user::set_up(&mut cluster, &mut random);
         let machines = cluster.state.nodes().map(|node| (node.id, Machine::default())).collect();
-        let (repository, wanted, calls, unreplicated, delayed, has_faults, crashed_in) = Default::default();
+        let (repository, wanted, calls, delayed, has_faults, crashed_in) = Default::default();
         Self {
             random,
             without,
@@ -91,9 +85,7 @@ impl Simulation {
             machines,
             repository,
             wanted,
-            wants_everything: false,
             calls,
-            unreplicated,
             delayed,
             has_faults,
             crashed_in,
@@ -157,24 +149,15 @@ impl Simulation {
         self.has_faults && self.random.below(one_in) == 0
     }
 
-    fn replicates(&self) -> bool {
-        self.cluster.state.supports(Capability::VolumeTasks)
-    }
-
     fn tasks(&self) -> &VolumeTasks {
-        if self.replicates() { self.cluster.state.volume_tasks() } else { &self.unreplicated }
+        self.cluster.state.volume_tasks()
     }
 
     fn planner(&self) -> VolumePlanner {
         VolumePlanner {
             state: Arc::new(self.cluster.state.clone()),
             tasks: self.tasks().clone(),
-            agents: self
-                .machines
-                .iter()
-                .filter(|(_, one)| one.is_connected())
-                .map(|(id, _)| (*id, true))
-                .collect(),
+            agents: self.machines.iter().filter(|(_, one)| one.is_connected()).map(|(id, _)| *id).collect(),
             calls: self.calls.keys().copied().collect(),
             now: self.cluster.now,
         }
@@ -202,7 +185,7 @@ impl Simulation {
         if self.without == Some(Safeguard::FailedLoadsAreRecorded) {
             update.effects.retain(|effect| !matches!(effect, VolumeEffect::Replica(one) if matches!(&one.change, VolumeChange::Loaded { problem } if !problem.is_empty())));
         }
-        self.delayed = Some(update.clone()).filter(|one| self.replicates() && one.task.is_some());
+        self.delayed = Some(update.clone()).filter(|one| one.task.is_some());
         if update.task.is_some() && self.fault(16) {
             return self.crash_leader();
         }
@@ -216,17 +199,7 @@ impl Simulation {
     /// Returns whether the masters accepted the update.
     fn apply(&mut self, update: VolumeUpdate) -> Result<bool, Violation> {
         let task = update.task.clone();
-        let is_accepted = if self.replicates() {
-            self.cluster.apply(CommandKind::VolumeTask(update)).outcome.is_ok()
-        } else {
-            update.task.into_iter().for_each(|task| self.unreplicated.put(task));
-            update.effects.into_iter().all(|effect| match effect {
-                VolumeEffect::Replica(command) => {
-                    self.cluster.apply(CommandKind::Volumes(command)).outcome.is_ok()
-                }
-                _ => true,
-            })
-        };
+        let is_accepted = self.cluster.apply(CommandKind::VolumeTask(update)).outcome.is_ok();
         if let Some(task) = task.filter(|_| is_accepted) {
             self.close_calls(|call| call.id == task.id)?;
             if matches!(
@@ -253,7 +226,6 @@ impl Simulation {
     fn crash_leader(&mut self) -> Checked {
         let steps: Vec<_> = self.tasks().active().map(|task| task.step).collect();
         self.crashed_in.extend(steps);
-        self.unreplicated = VolumeTasks::default();
         self.close_calls(|_| true)
     }
 }
@@ -268,7 +240,7 @@ fn invariants_hold_under_random_faults() {
         if let Err(violation) = simulation.run() {
             let state = &simulation.cluster.state;
             let events: Vec<_> = state.events().map(|event| &event.message).collect();
-            failures.push(format!("seed {seed} at level {}: {violation:?} after {events:#?}", state.level()));
+            failures.push(format!("seed {seed}: {violation:?} after {events:#?}"));
         }
         crashed_in.append(&mut simulation.crashed_in);
     }

@@ -5,6 +5,7 @@ mod implicit_policy;
 mod lost_nodes;
 mod moves;
 mod origins;
+mod retirement;
 mod stopping;
 mod uncovered_data;
 
@@ -74,7 +75,7 @@ impl Leader {
     fn planner(&self) -> VolumePlanner {
         let (state, tasks) = (Arc::new(self.0.state.clone()), self.0.state.volume_tasks().clone());
         let (agents, calls) =
-            (state.nodes().map(|node| (node.id, true)).collect(), tasks.all().map(|task| task.id).collect());
+            (state.nodes().map(|node| node.id).collect(), tasks.all().map(|task| task.id).collect());
         VolumePlanner { state, tasks, agents, calls, now: self.0.now }
     }
 

@@ -60,7 +60,6 @@ fn reason(error: VolumeError) -> String {
     match error {
         VolumeError::Unreachable { why, .. } => why,
         VolumeError::Failed { reason, .. } => format!("failed: {reason}"),
-        VolumeError::OldAgent { .. } => "runs an older version of the agent".to_owned(),
         _ => "did not respond".to_owned(),
     }
 }

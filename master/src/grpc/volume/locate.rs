@@ -12,7 +12,7 @@ use skein_common::{
     placement::ProjectHome,
     service::ServiceSpec,
 };
-use skein_master_state::{Capability, ClusterState, authorization::authorize_read};
+use skein_master_state::{ClusterState, authorization::authorize_read};
 use skein_proto::v1;
 
 use super::{invalid, required};
@@ -36,9 +36,6 @@ pub(super) async fn locate(
     authorize_read(&current_call::caller(), "deploy", &request.stack)?;
     if request.paths.len() > MAX_PATHS {
         return Err(invalid("paths", format!("must be at most {MAX_PATHS} paths")));
-    }
-    if !state.supports(Capability::ProjectHomes) {
-        return Ok(v1::LocateProjectResponse::default());
     }
     let prefix = format!("{}_project", request.stack);
     request.paths.retain(|name, _| name.starts_with(&prefix));
@@ -129,7 +126,7 @@ impl<'a> ProjectSurvey<'a> {
         let obstacle = match local {
             None if self.request.temporary || self.candidates().next().is_none() => "",
             None => {
-                "the agent cannot mount this directory: it is down or older than 0.6, the directory is temporary, or \
+                "the agent cannot mount this directory: it is down, the directory is temporary, or \
                      Docker uses SELinux"
             }
             Some(node) if node.availability != Availability::Active => "this node is paused or drained",

@@ -48,14 +48,17 @@ impl BackupSelector {
 
     /// Applies what the agent cannot: the node, and the caller's stacks.
     pub fn admits(&self, state: &ClusterState, backup: &Snapshot) -> bool {
-        let is_allowed = confined_stacks().is_none_or(|is_own| {
-            let current = state.service_by_name(&backup.service).map(|service| service.spec.stack());
-            let mut stacks =
-                current.into_iter().chain([backup.stack.as_str()]).filter(|stack| !stack.is_empty());
-            stacks.any(|stack| is_own(stack) && backup.is_of_stack(state, stack))
-        });
-        is_allowed && self.node.as_ref().is_none_or(|node| *node == backup.node)
+        is_accessible(state, backup) && self.node.as_ref().is_none_or(|node| *node == backup.node)
     }
+}
+
+/// Whether the backup belongs to a stack whose backups the caller may see.
+pub(super) fn is_accessible(state: &ClusterState, backup: &Snapshot) -> bool {
+    confined_stacks().is_none_or(|is_own| {
+        let current = state.service_by_name(&backup.service).map(|service| service.spec.stack());
+        let mut stacks = current.into_iter().chain([backup.stack.as_str()]).filter(|stack| !stack.is_empty());
+        stacks.any(|stack| is_own(stack) && backup.is_of_stack(state, stack))
+    })
 }
 
 /// The service and the slot. In a global service, the slot is the name of a node, which can contain dots.
@@ -68,7 +71,7 @@ fn split_replica_name<'a>(state: &ClusterState, name: &'a str) -> Option<(&'a st
     splits.find(is_global).or_else(|| name.rsplit_once('.'))
 }
 
-/// A test for the stacks whose backups and tasks the caller may see; `None` = it sees all of them.
+/// A test for the stacks whose backups, tasks and operations the caller may see; `None` = it sees all of them.
 pub(super) fn confined_stacks() -> Option<impl Fn(&str) -> bool> {
     let Caller::User(user) = current_call::caller() else { return None };
     let is_confined = user.restricted || user.role == Role::Deployer;

@@ -14,7 +14,7 @@ use skein_master_planner::{
     },
 };
 use skein_master_state::{
-    Capability, ClusterState,
+    ClusterState,
     authorization::AuthorizationDenied,
     state::volumes::is_host_path_name,
     storage::volume_tasks::{TaskStep, VolumeWork},
@@ -68,10 +68,6 @@ pub(super) async fn restore(
         }
         None => (extract(leader, service, &backup, &request, node.id).await?, Vec::new()),
     };
-    if !matches!(&work, VolumeWork::Restore(one) if one.path.is_empty() && (backup.volumes.is_empty() || one.volumes == backup.volumes))
-    {
-        check_upgraded(leader, state, &node)?;
-    }
     let last = if backup.volumes.is_empty() { TaskStep::Loading } else { TaskStep::Writing };
     let omitted = match &work {
         VolumeWork::Restore(restore) => omissions(state, restore, node.id),
@@ -239,16 +235,6 @@ async fn extract(
         slot: backup.slot,
         path: request.path.clone(),
     })
-}
-
-/// A master or agent of version 0.2 would restore whole volumes under their original names.
-fn check_upgraded(leader: &LeaderServices, state: &ClusterState, node: &Node) -> Result<(), VolumeError> {
-    if !state.supports(Capability::VolumeTasks) {
-        let why = "restoring a path or into another volume requires all masters to run 0.3; see skein cluster status";
-        return Err(VolumeError::Rejected(why.to_owned()));
-    }
-    let old = || VolumeError::OldAgent { node: node.description.name.clone() };
-    leader.volumes.is_current(node.id).then_some(()).ok_or_else(old)
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ fn status(volumes: &LeaderVolumes, planner: &VolumePlanner, task: &VolumeTask) -
         TaskStep::Queued => {
             planner.blocker(task).map(|other| format!("waiting for task {}", other.id)).unwrap_or_default()
         }
-        step if step.needs_agent() && !planner.agents.contains_key(&task.node) => {
+        step if step.needs_agent() && !planner.agents.contains(&task.node) => {
             format!("waiting for {node} to connect")
         }
         TaskStep::Failed | TaskStep::Canceled => {

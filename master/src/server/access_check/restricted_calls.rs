@@ -25,6 +25,7 @@ const OPEN: &[(&str, &[&str])] = &[
     ("MetricsService", &["ListMetrics", "QueryMetrics"]),
     ("NetworkService", &["ExplainConnection", "GetNetwork", "ListNetworks"]),
     ("NodeService", &["GetNode", "ListNodeConditions", "ListNodes", "WatchNodes"]),
+    ("OperationService", &["CancelOperation", "GetOperation", "ListOperations", "RestoreNode"]),
     ("OwnerService", &["ListOwners"]),
     ("SecretService", &["DeleteSecret", "ListSecrets", "SetSecret"]),
     ("ServiceService", &["ApplyService", "ControlRollout", "ControlSchedule", "CreateService",

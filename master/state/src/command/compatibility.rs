@@ -14,7 +14,13 @@
 use skein_common::service::{ContainerSpec, ServiceSpec};
 
 use super::{Command, CommandKind};
-use crate::feature_level::FeatureLevel;
+use crate::{
+    feature_level::FeatureLevel,
+    storage::{
+        operations::{Operation, OperationKind},
+        volume_tasks::{VolumeEffect, VolumeUpdate},
+    },
+};
 
 /// The lowest level at which this command may be proposed.
 #[must_use]
@@ -32,6 +38,9 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         }
         CommandKind::DeployStack(deploy) => {
             deploy.services.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FLOOR, Ord::max)
+        }
+        CommandKind::VolumeTask(VolumeUpdate { sequence: _, task: _, effects }) => {
+            effects.iter().map(level_of_effect).fold(FeatureLevel::FLOOR, Ord::max)
         }
         CommandKind::Access(_)
         | CommandKind::Alerts(_)
@@ -75,9 +84,46 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         | CommandKind::StopRebalance
         | CommandKind::UpdateNode { id: _, expected: _, availability: _, labels: _, drain_within: _ }
         | CommandKind::UpdatePool { id: _, expected: _, spec: _ }
-        | CommandKind::VolumeTask(_)
         | CommandKind::Volumes(_)
         | CommandKind::WithdrawNode { id: _, cause: _ } => FeatureLevel::FLOOR,
+    }
+}
+
+fn level_of_effect(effect: &VolumeEffect) -> FeatureLevel {
+    match effect {
+        VolumeEffect::LeaveTraffic(_) | VolumeEffect::NodeRetired(_) => FeatureLevel::EIGHTH,
+        VolumeEffect::Operation(operation) => level_of_operation(operation),
+        VolumeEffect::Availability { node: _, availability: _, within: _ }
+        | VolumeEffect::Converted(_, _)
+        | VolumeEffect::Moved(_)
+        | VolumeEffect::Replica(_)
+        | VolumeEffect::Replicated(_)
+        | VolumeEffect::RestoreAborted { service: _, slot: _, reason: _ }
+        | VolumeEffect::RestoreDismissed { service: _, slot: _ }
+        | VolumeEffect::Saved { service: _, slot: _, backup: _ }
+        | VolumeEffect::Skipped { service: _, message: _ }
+        | VolumeEffect::VolumeDeleted { node: _, volume: _ } => FeatureLevel::FLOOR,
+    }
+}
+
+/// Only a retirement has steps of a higher level.
+const fn level_of_operation(operation: &Operation) -> FeatureLevel {
+    let Operation {
+        kind,
+        deployer,
+        id: _,
+        target: _,
+        fingerprint: _,
+        steps: _,
+        canceled: _,
+        created_at: _,
+        finished_at: _,
+    } = operation;
+    match (kind, deployer) {
+        (OperationKind::RetireNode(_), _) | (_, Some(_)) => FeatureLevel::EIGHTH,
+        (OperationKind::RestoreNode(_) | OperationKind::MoveData | OperationKind::DrainNode(_), None) => {
+            FeatureLevel::FLOOR
+        }
     }
 }
 

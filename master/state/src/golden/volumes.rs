@@ -171,6 +171,7 @@ fn operations_load() {
         node: Some(node),
         message: text(),
         notes: vec![text()],
+        started_at: None,
     };
     let operation = Operation {
         id: OperationId::from_random(1),
@@ -181,6 +182,7 @@ fn operations_load() {
         canceled: Some(text()),
         created_at: EPOCH,
         finished_at: Some(EPOCH),
+        deployer: None,
     };
     let effects = vec![VolumeEffect::Operation(operation.clone().into())];
     let kind = CommandKind::VolumeTask(VolumeUpdate { effects, ..VolumeUpdate::default() });
@@ -260,5 +262,47 @@ fn moves_load() {
     assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
     let expected = (works, [OperationKind::MoveData, OperationKind::DrainNode(node)]);
     let bytes = golden("move_steps", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
+}
+
+#[test]
+fn retirements_and_the_operations_of_deployers_load_and_need_level_8() {
+    use crate::storage::operations::{
+        NodeRetirement,
+        RetirementStep::{AwaitDrain, AwaitReplicas, LeaveTraffic, RemoveMaster, RemoveNode},
+    };
+    let (service, node) = (ServiceId::from_random(31), NodeId::from_random(32));
+    let works =
+        [LeaveTraffic, AwaitDrain, AwaitReplicas(vec![(service, Slot::Number(1))]), RemoveNode, RemoveMaster];
+    let step = |work| OperationStep {
+        started_at: Some(EPOCH),
+        ..OperationStep::new("n1".to_owned(), StepWork::Retire(work))
+    };
+    let retirement = Operation {
+        id: OperationId::from_random(1),
+        kind: OperationKind::RetireNode(NodeRetirement {
+            node,
+            step_timeout: std::time::Duration::from_secs(1),
+        }),
+        target: "n1".to_owned(),
+        fingerprint: 1,
+        steps: works.map(step).into(),
+        canceled: None,
+        created_at: EPOCH,
+        finished_at: None,
+        deployer: None,
+    };
+    let kind = OperationKind::RestoreNode(NodeRestore { node, is_rebuilt: false, to: None });
+    let of_operator = Operation { kind, steps: Vec::new(), ..retirement.clone() };
+    let of_deployer = Operation { deployer: Some("ann".to_owned()), ..of_operator.clone() };
+    let effects = [of_operator, of_deployer, retirement].map(|one| VolumeEffect::Operation(one.into()));
+    let effects =
+        effects.into_iter().chain([VolumeEffect::LeaveTraffic(node), VolumeEffect::NodeRetired(node)]);
+    let updates = effects.map(|effect| VolumeUpdate { effects: vec![effect], ..VolumeUpdate::default() });
+    let expected: Vec<_> =
+        updates.map(|update| Command::by(Actor::User, CommandKind::VolumeTask(update))).collect();
+    let levels = expected.iter().map(|command| crate::command::required_level(command).number());
+    assert_eq!(Vec::from_iter(levels), [7, 8, 8, 8, 8]);
+    let bytes = golden("retirement_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
 }

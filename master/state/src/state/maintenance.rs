@@ -12,7 +12,7 @@ use skein_common::{
     pool::PoolPhase,
 };
 
-use super::ClusterState;
+use super::{ClusterState, DataNeed};
 
 /// Allows for the heartbeats that carry the order to leave and its confirmation.
 const CONFIRMATION_SLACK: Duration = Duration::from_secs(30);
@@ -48,6 +48,14 @@ impl ClusterState {
         (machine.has_master || is_role_current && node.label(ROLE_LABEL) == Some(MANAGER))
             && !address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
             && !self.nodes().any(|other| owns_machine(other))
+    }
+
+    /// Whether the node is drained, runs nothing, and has only data that also exists elsewhere.
+    #[must_use]
+    pub fn is_vacant(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| node.availability == Availability::Drained)
+            && self.instances_on(id).all(|instance| instance.occupies().is_none())
+            && self.volumes().data_on(id, self.time).iter().all(|data| data.need == DataNeed::LeftBehind)
     }
 
     /// The one node whose reboot is in progress.

@@ -25,6 +25,9 @@ pub struct Operation {
     pub canceled: Option<String>,
     pub created_at: Timestamp,
     pub finished_at: Option<Timestamp>,
+    /// The user whose permissions limit each step. `None` = an operator has started it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployer: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +35,15 @@ pub enum OperationKind {
     RestoreNode(NodeRestore),
     MoveData,
     DrainNode(NodeId),
+    RetireNode(NodeRetirement),
+}
+
+/// Removes a working node, after everything has left it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeRetirement {
+    pub node: NodeId,
+    /// How long each [`RetirementStep`] may wait.
+    pub step_timeout: Duration,
 }
 
 /// Restores the replicas that had their data on a machine.
@@ -46,10 +58,10 @@ pub struct NodeRestore {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationStep {
-    /// The name of a replica, stack, service or node.
+    /// The name of a replica, stack, service, node or master.
     pub target: String,
     pub work: StepWork,
-    /// The positions of the steps that must finish first, with any outcome.
+    /// The positions of the steps that must finish first. Only a retirement also needs them to succeed.
     pub after: Vec<usize>,
     pub state: OperationState,
     /// Set once the step has started. The history of tasks may no longer contain it.
@@ -60,6 +72,9 @@ pub struct OperationStep {
     pub message: String,
     /// What the user should know about a step that succeeded.
     pub notes: Vec<String>,
+    /// Set once a step without a task has begun to wait for its result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +87,19 @@ pub enum StepWork {
     },
     Move(DataMove),
     Drain(NodeDrain),
+    Retire(RetirementStep),
+}
+
+/// The steps of a retirement in their order. The moves and the drain follow the first one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RetirementStep {
+    LeaveTraffic,
+    AwaitDrain,
+    /// The replicas that were ready on the node.
+    AwaitReplicas(Vec<(ServiceId, Slot)>),
+    RemoveNode,
+    /// The step's target is the master.
+    RemoveMaster,
 }
 
 /// Moves the data that the step's target has on one node.
@@ -120,6 +148,11 @@ impl Operation {
         if self.is_active() {
             return OperationState::Running;
         }
+        // The first step that does not succeed cancels the rest of a retirement.
+        if let OperationKind::RetireNode(_) = self.kind {
+            let first = self.steps.iter().find(|step| step.is_unsuccessful());
+            return first.map_or(OperationState::Succeeded, |step| step.state);
+        }
         let mut outcomes = [OperationState::Canceled, OperationState::Failed].into_iter();
         outcomes
             .find(|outcome| self.steps.iter().any(|step| step.state == *outcome))
@@ -134,7 +167,39 @@ impl Operation {
     }
 }
 
+impl OperationKind {
+    /// The node that the operation empties, so that it receives no data and its activation cancels the operation.
+    #[must_use]
+    pub const fn drained_node(self) -> Option<NodeId> {
+        match self {
+            Self::DrainNode(node) | Self::RetireNode(NodeRetirement { node, .. }) => Some(node),
+            Self::RestoreNode(_) | Self::MoveData => None,
+        }
+    }
+}
+
 impl OperationStep {
+    /// A step that has not started.
+    #[must_use]
+    pub const fn new(target: String, work: StepWork) -> Self {
+        Self {
+            target,
+            work,
+            after: Vec::new(),
+            state: OperationState::Waiting,
+            task: None,
+            node: None,
+            message: String::new(),
+            notes: Vec::new(),
+            started_at: None,
+        }
+    }
+
+    #[must_use]
+    pub const fn is_unsuccessful(&self) -> bool {
+        matches!(self.state, OperationState::Failed | OperationState::Canceled)
+    }
+
     #[must_use]
     pub const fn is_finished(&self) -> bool {
         !matches!(self.state, OperationState::Waiting | OperationState::Running)

@@ -250,7 +250,6 @@ pub struct VolumeUpdate {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeEffect {
-    /// The only effect that masters of version 0.2 can apply.
     Replica(VolumeCommand),
     /// A restore failed without stopping the replica or changing its data.
     RestoreAborted {
@@ -291,6 +290,9 @@ pub enum VolumeEffect {
         availability: Availability,
         within: Option<Duration>,
     },
+    LeaveTraffic(NodeId),
+    /// Removes a node even though it is up. The update is rejected unless the node is vacant.
+    NodeRetired(NodeId),
 }
 
 /// The active tasks and operations, and a bounded history.

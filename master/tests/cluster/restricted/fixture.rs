@@ -4,14 +4,18 @@ use std::{sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
 use skein_common::{
+    NodeId,
     image::{BlobDigest, ImageBlob, ImageManifest},
+    instance::Slot,
     metric::usage::InstanceUsage,
+    node::Liveness,
 };
 use skein_master_consensus::store::Store;
-use skein_master_planner::testing::tunnel;
+use skein_master_planner::testing::{node, tunnel};
 use skein_master_state::{
     Command, CommandKind,
-    command::Actor,
+    command::{Actor, LivenessChange},
+    storage::volume_backups::{VolumeChange, VolumeCommand},
     workloads::images::{ImageCommand, ImageSpec},
 };
 use skein_proto::{
@@ -59,11 +63,12 @@ services:
   WORD-pending:
     image: WORD-image:1
     deploy: { placement: { constraints: [node.labels.disk == ssd] } }
+    volumes: ['WORD-rows:/data']
   WORD-job:
     image: WORD-image:1
     deploy: { mode: replicated-job }
     x-skein: { schedule: { cron: '@yearly' } }
-volumes: { WORD: {} }
+volumes: { WORD: {}, WORD-rows: {} }
 networks: { WORD: {}, common: { external: true } }
 ";
 
@@ -179,7 +184,41 @@ impl Fixture {
             manifest,
         });
         let push = CommandKind::Image(ImageCommand::Register { spec, holders: [hello(1).node_id].into() });
-        self.store().propose(Command::by(Actor::User, push)).await.unwrap().outcome.unwrap();
+        self.commit(push).await;
+    }
+
+    async fn commit(&self, kind: CommandKind) {
+        self.store().propose(Command::by(Actor::User, kind)).await.unwrap().outcome.unwrap();
+        self.store().linearize().await.unwrap();
+    }
+
+    /// Adds a node without an agent.
+    pub async fn register(&self, number: u64, name: &str) -> NodeId {
+        let (id, description) = (NodeId::from_random(number), Arc::new(node(name)));
+        self.commit(CommandKind::RegisterNode { id, description, incarnation: 1, replaces: None }).await;
+        id
+    }
+
+    /// Loses `n2` with a volume of each tenant, whose deployer then starts a restore. It fails for lack of a backup.
+    pub async fn restore_lost_node(&self) {
+        let node = self.register(2, "n2").await;
+        let drawn_from = self.store().snapshot().node(node).unwrap().modified_revision;
+        let verdict = LivenessChange { node, liveness: Liveness::Down, reason: String::new(), drawn_from };
+        self.commit(CommandKind::JudgeNodes { verdicts: vec![verdict] }).await;
+        for tenant in [OWN, FOREIGN] {
+            let service =
+                self.store().snapshot().service_by_name(&format!("{}-pending", tenant.name())).unwrap().id;
+            let change = VolumeChange::Release { home: Some(node) };
+            self.commit(CommandKind::Volumes(VolumeCommand { service, slot: Slot::Number(1), change })).await;
+            let token = self.cluster.user(tenant.word, v1::Role::Deployer, &[tenant.stack]).await;
+            let reply = call(
+                &self.cluster.channel(0, &token),
+                "OperationService/RestoreNode",
+                &json!({ "node": "n2" }),
+            )
+            .await;
+            assert_eq!(reply.code, Code::Ok, "{}", reply.text);
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The restore of a lost node, through the API.
+//! Operations, through the API.
 
 use skein_common::{
     node::Liveness,
@@ -7,6 +7,7 @@ use skein_common::{
 use skein_proto::v1::{OperationState, operation_service_client::OperationServiceClient};
 
 use super::*;
+use crate::cluster::harness::MasterTestCluster;
 
 async fn restore_n1(
     master: &MasterHandle,
@@ -93,10 +94,73 @@ async fn the_next_leader_finishes_the_restore_of_a_node_without_its_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn even_a_preview_requires_the_upgrade() {
-    let (master, _folder, _) = start_at(LivenessConfig::default(), FeatureLevel::SIXTH).await;
-    let preview =
-        restore_n1(&master, v1::RestoreNodeRequest { validate_only: true, ..Default::default() }).await;
+async fn move_volumes_follows_a_move_operation_without_a_backup_location() {
+    let (master, _folder) = start().await;
+    let (repository, mut services) =
+        (SharedFakeRepository::default(), ServiceServiceClient::new(channel(&master)));
+    agent(&master, 1, &repository).await;
+    services.apply_service(apply_request(&db(None))).await.unwrap();
+    assert_eq!(ready(&master).await, "n1");
+    agent(&master, 2, &repository).await;
+    let mut volumes = VolumeServiceClient::new(channel(&master));
+    let request =
+        v1::MoveVolumesRequest { target: "db".to_owned(), to_node: "n2".to_owned(), ..Default::default() };
+    let refused = volumes.move_volumes(request.clone()).await.unwrap_err();
+    assert!(refused.message().starts_with("db.1 is using the volumes"), "{refused}");
+
+    let scale = |replicas| v1::ScaleServiceRequest {
+        service: "db".to_owned(),
+        replicas: Some(replicas),
+        ..Default::default()
+    };
+    services.scale_service(scale(0)).await.unwrap();
+    let copying = repository.lock().unwrap().copying.clone();
+    let copying = copying.write_owned().await;
+    let mut responses =
+        until("the stop", async || volumes.move_volumes(request.clone()).await.ok()).await.into_inner();
+    let first = within_timeout("progress", responses.message()).await.unwrap().unwrap();
+    assert_eq!((first.volume.as_str(), first.progress.map(|one| one.done_bytes)), ("data", Some(512)));
+    drop(copying);
+    let mut last = first;
+    while let Some(response) = within_timeout("the result", responses.message()).await.unwrap() {
+        last = response;
+    }
+    assert_eq!(last.moved_replicas, ["db.1"]);
+    assert_eq!(master.store().snapshot().volume_tasks().operations().count(), 1);
+    services.scale_service(scale(1)).await.unwrap();
+    assert_eq!(ready(&master).await, "n2");
+    master.halt().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_leader_finishes_the_retirement_of_the_leaders_machine() {
+    let cluster = MasterTestCluster::start(3).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let (mut hello, name) = (hello(1), format!("m{}", leader + 1));
+    hello.description.name.clone_from(&name);
+    let _agent = ScriptedAgent::join(cluster.address(leader), hello).await;
+    let mut client = OperationServiceClient::new(cluster.channel(follower));
+    let request =
+        v1::RetireNodeRequest { node: name.clone(), request_id: "once".to_owned(), ..Default::default() };
+    let id = client.retire_node(request.clone()).await.unwrap().into_inner().operation.unwrap().id;
+    // A retry returns the operation, even once the node is gone.
+    let finished = until("the result", async || {
+        let operation = client.retire_node(request.clone()).await.ok()?.into_inner().operation;
+        operation.filter(|operation| operation.finished_at.is_some())
+    })
+    .await;
+    assert_eq!((&finished.id, finished.state()), (&id, OperationState::Succeeded), "{finished:?}");
+    let store = cluster.master(follower).store();
+    assert_eq!(store.snapshot().nodes().count(), 0);
+    assert!(store.status().members.iter().all(|member| member.name != name));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn even_the_preview_of_a_retirement_requires_the_upgrade() {
+    let (master, _folder, _) = start_at(LivenessConfig::default(), FeatureLevel::FLOOR).await;
+    let request = v1::RetireNodeRequest { node: "n1".to_owned(), validate_only: true, ..Default::default() };
+    let preview = OperationServiceClient::new(channel(&master)).retire_node(request).await;
     assert_eq!(reason(&preview.unwrap_err()).1, "UPGRADE_INCOMPLETE");
     master.halt().await;
 }

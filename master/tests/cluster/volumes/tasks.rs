@@ -1,4 +1,4 @@
-//! Volume tasks across leaders and feature levels.
+//! Volume tasks across leaders.
 
 use super::*;
 
@@ -27,34 +27,31 @@ async fn deploy(master: &MasterHandle) -> (SharedFakeRepository, JoinHandle<()>)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_leader_finishes_a_restore_at_either_feature_level() {
-    for level in [FeatureLevel::SECOND, FeatureLevel::THIRD] {
-        let (master, _folder, config) = start_at(LivenessConfig::default(), level).await;
-        let (repository, old_agent) = deploy(&master).await;
-        let writing = repository.lock().unwrap().copying.clone();
-        let writing = writing.write_owned().await;
-        let mut volumes = VolumeServiceClient::new(channel(&master));
-        tokio::spawn(async move { restore(&mut volumes, "").await });
-        task_in(&master, "writing").await;
-        assert_eq!(master.store().snapshot().volume_tasks().sequence > 0, level == FeatureLevel::THIRD);
-        old_agent.abort();
-        master.halt().await;
-        drop(writing);
+async fn the_next_leader_finishes_a_restore() {
+    let (master, _folder, config) = start_at(LivenessConfig::default(), FeatureLevel::NEWEST).await;
+    let (repository, old_agent) = deploy(&master).await;
+    let writing = repository.lock().unwrap().copying.clone();
+    let writing = writing.write_owned().await;
+    let mut volumes = VolumeServiceClient::new(channel(&master));
+    tokio::spawn(async move { restore(&mut volumes, "").await });
+    task_in(&master, "writing").await;
+    old_agent.abort();
+    master.halt().await;
+    drop(writing);
 
-        let master = Master::start(config).await.unwrap();
-        task_in(&master, "writing").await;
-        // A call that arrives before the agent has found the new leader waits for it.
-        let mut volumes = VolumeServiceClient::new(channel(&master));
-        let connect = async {
-            assert_eq!(task_in(&master, "writing").await.message, "waiting for n1 to connect");
-            agent(&master, 1, &repository).await;
-        };
-        let (listed, ()) =
-            tokio::join!(volumes.list_volume_backups(v1::ListVolumeBackupsRequest::default()), connect);
-        assert_eq!(listed.unwrap().into_inner().backups.len(), 1);
-        assert_eq!(ready(&master).await, "n1");
-        master.halt().await;
-    }
+    let master = Master::start(config).await.unwrap();
+    task_in(&master, "writing").await;
+    // A call that arrives before the agent has found the new leader waits for it.
+    let mut volumes = VolumeServiceClient::new(channel(&master));
+    let connect = async {
+        assert_eq!(task_in(&master, "writing").await.message, "waiting for n1 to connect");
+        agent(&master, 1, &repository).await;
+    };
+    let (listed, ()) =
+        tokio::join!(volumes.list_volume_backups(v1::ListVolumeBackupsRequest::default()), connect);
+    assert_eq!(listed.unwrap().into_inner().backups.len(), 1);
+    assert_eq!(ready(&master).await, "n1");
+    master.halt().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -262,10 +262,9 @@ impl SimCluster {
     /// The user activates drained and paused nodes, one at a time.
     pub(super) fn activate(&mut self) {
         let closed = self.machines().find(|node| {
-            self.user
-                .availability
-                .get(&self.nodes[*node].id)
-                .is_some_and(|known| *known != Availability::Active)
+            let id = self.nodes[*node].id;
+            self.user.availability.get(&id).is_some_and(|known| *known != Availability::Active)
+                || (self.user.out_of_traffic.contains(&id) && self.raft.state.node(id).is_some())
         });
         if self.user.open.is_none()
             && let Some(node) = closed

@@ -163,6 +163,7 @@ impl SimCluster {
             Action::BackUpAll => self.back_up_all()?,
             Action::RestoreLostNode => self.restore_lost_node()?,
             Action::DrainWithData(machine) => self.drain_with_data(machine)?,
+            Action::RetireNode(machine) => self.retire_node(machine)?,
             Action::MoveData { target, to } => self.move_data(target, to)?,
             Action::Mirror(action) => self.perform_on_mirror(action)?,
             Action::RemoveMachine(number) => self.remove_machine(number)?,

@@ -4,7 +4,11 @@
 //! still in flight.
 //! See `master/src/grpc` for the wire format and for how a real master looks up objects.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use skein_common::{
     InstanceId, NodeId, PoolId, ServiceId,
@@ -112,6 +116,8 @@ pub struct SimUser {
     pub answered: u64,
     pub expected: BTreeMap<String, Arc<ServiceSpec>>,
     pub availability: BTreeMap<NodeId, Availability>,
+    /// The nodes that a retirement has taken out of traffic.
+    pub out_of_traffic: BTreeSet<NodeId>,
     /// Set by scenarios that need a user without further commands.
     pub silent: bool,
 }
@@ -342,6 +348,9 @@ impl SimCluster {
             }
             UserCommand::Allow { node, availability } => {
                 self.user.availability.insert(self.nodes[node].id, availability);
+                if availability == Availability::Active {
+                    self.user.out_of_traffic.remove(&self.nodes[node].id);
+                }
                 if availability != Availability::Drained {
                     // A plan may still be based on the state before the response.
                     self.nodes[node].drained_until = self.nodes[node].drained_until.min(self.now + 10_000);

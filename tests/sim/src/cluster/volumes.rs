@@ -7,5 +7,6 @@ pub(super) mod holders;
 pub(super) mod mirrors;
 pub(super) mod moves;
 pub(super) mod operations;
+mod retirements;
 pub(super) mod storage;
 pub(super) mod turns;

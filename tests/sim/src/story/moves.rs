@@ -1,4 +1,4 @@
-//! Adds to some stories high availability, and moves of data with the faults that interrupt them.
+//! Adds to some stories high availability, and moves of data and retirements with the faults that interrupt them.
 //!
 //! Invariant: these are drawn separately, so the stories of all other seeds do not depend on them.
 
@@ -15,11 +15,25 @@ pub(super) fn add_to(story: &mut Story) {
         // Data needs a second machine to move to.
         story.nodes = story.nodes.max(2);
         for _ in 0..rng.range(1..5) {
-            // By then, there is usually something to move.
-            let first = story.steps.len() / 4;
-            let position = first + rng.index(story.steps.len() - first + 1);
-            story.steps.splice(position..position, drawn_move(rng));
+            insert(story, rng, drawn_move);
         }
+    }
+    if story.nodes > 2 && rng.percent(15) {
+        insert(story, rng, |rng| Action::RetireNode(rng.index(60)));
+    }
+}
+
+fn insert(story: &mut Story, rng: &mut SimRng, draw: fn(&mut SimRng) -> Action) {
+    // By then, there is usually something to move.
+    let first = story.steps.len() / 4;
+    let position = first + rng.index(story.steps.len() - first + 1);
+    story.steps.splice(position..position, with_fault(rng, draw));
+}
+
+fn drawn_move(rng: &mut SimRng) -> Action {
+    match rng.percent(40) {
+        true => Action::DrainWithData(rng.index(60)),
+        false => Action::MoveData { target: rng.index(60), to: rng.index(60) },
     }
 }
 
@@ -33,12 +47,9 @@ const fn request_high_availability(action: &mut Action) {
 }
 
 /// A move takes about ten seconds, so a fault or the story's next step often falls into it.
-fn drawn_move(rng: &mut SimRng) -> Vec<Step> {
+fn with_fault(rng: &mut SimRng, draw: fn(&mut SimRng) -> Action) -> Vec<Step> {
     let (machine, seconds) = (rng.index(60), rng.range(1..90));
-    let action = match rng.percent(40) {
-        true => Action::DrainWithData(rng.index(60)),
-        false => Action::MoveData { target: rng.index(60), to: rng.index(60) },
-    };
+    let action = draw(rng);
     let faults = [
         (8, None),
         (2, Some(Action::CrashLeaderAfter(rng.range(1..12)))),

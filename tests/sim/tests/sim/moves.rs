@@ -1,4 +1,4 @@
-//! Drains a node with its data while the leader, the source or the destination fails.
+//! Drains or retires a node with its data while the leader, the source or the destination fails.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +14,25 @@ const SITE: &str = r#"{"seed":1,"nodes":3,"reaches":[]}
 [{"Deploy":{"name":"wiki","replicas":1,"storage":"OwnVolume","route":false,"reservation":false,"probe":false,"stops_for_backups":false}},60]
 [{"Node":[1,"Activate"]},5]"#;
 
-/// Returns how often the moves have entered each of these steps.
-fn drain<const N: usize>(seconds: u64, then: Option<Action>, steps: [&str; N]) -> [u64; N] {
+/// Returns how often each of the events has happened.
+fn play<const N: usize>(action: Action, seconds: u64, then: Option<Action>, events: [String; N]) -> [u64; N] {
     let mut story = SITE.parse::<StoredStory>().unwrap().story;
-    story.steps.push(Step { action: Action::DrainWithData(0), pause: seconds });
+    story.steps.push(Step { action, pause: seconds });
     story.steps.extend(then.map(|action| Step { action, pause: 60 }));
     let outcome = SimCluster::play(&story);
-    let counts = steps.map(|step| outcome.happened.get(format!("Move{step}").as_str()).copied().unwrap_or(0));
+    let counts = events.map(|event| outcome.happened.get(event.as_str()).copied().unwrap_or(0));
     passed(outcome);
     counts
+}
+
+/// Returns how often the moves have entered each of these steps.
+fn drain<const N: usize>(seconds: u64, then: Option<Action>, steps: [&str; N]) -> [u64; N] {
+    play(Action::DrainWithData(0), seconds, then, steps.map(|step| format!("Move{step}")))
+}
+
+/// Returns how many moves have succeeded, and how many nodes were removed.
+fn retire(seconds: u64, then: Action) -> [u64; 2] {
+    play(Action::RetireNode(0), seconds, Some(then), ["MoveSucceeded", "NodeRetired"].map(str::to_owned))
 }
 
 #[test]
@@ -51,4 +61,19 @@ fn the_data_stays_on_the_source_if_either_machine_fails() {
         let outcomes = (2..11).step_by(2).map(|seconds| drain(seconds, Some(outage), ["Failed"]));
         assert!(outcomes.flatten().sum::<u64>() > 0, "no move was interrupted on machine {machine}");
     }
+}
+
+#[test]
+fn a_retirement_survives_the_loss_of_the_leader_in_any_step() {
+    for proposals in (1..40).step_by(4) {
+        assert_eq!(retire(2, Action::CrashLeaderAfter(proposals)), [2, 1], "{proposals}");
+    }
+}
+
+#[test]
+fn a_node_is_retired_only_if_all_of_its_data_has_moved() {
+    let outage = Action::Node(1, NodeAction::PowerOff { seconds: 50 });
+    let outcomes: Vec<_> = (2..60).step_by(8).map(|seconds| retire(seconds, outage)).collect();
+    assert!(outcomes.iter().all(|[moves, removals]| *moves == 2 || *removals == 0), "{outcomes:?}");
+    assert!(outcomes.iter().any(|[moves, _]| *moves < 2), "no move was interrupted: {outcomes:?}");
 }

@@ -1,15 +1,13 @@
 //! `skein volume move`.
 
 use clap_complete::ArgValueCompleter;
-use skein_proto::v1::{MoveDataRequest, MoveVolumesRequest};
+use skein_proto::v1::MoveDataRequest;
 
-use super::ended_early;
 use crate::{
     app::App,
     completion,
     failure::Failure,
     progress::{WaitArgs, moves, replacements},
-    terminal::meter::ProgressMeter,
 };
 
 /// Move the volumes of a stack or service to another node
@@ -44,10 +42,7 @@ pub async fn run(app: &App, args: MoveArgs) -> Result<(), Failure> {
     let request =
         MoveDataRequest { target, to_node, node, accept_storage_change, live, ..Default::default() };
     let before = if live { app.api.instances("", &request.node).await? } else { Vec::new() };
-    match app.api.move_data(request.clone()).await {
-        Err(failure) if failure.lacks_operations() && !live => return through_repository(app, request).await,
-        started => moves::follow(app, started?).await?,
-    }
+    moves::follow(app, app.api.move_data(request.clone()).await?).await?;
     let is_moved =
         |name: &str| name.strip_prefix(&request.target).is_some_and(|rest| rest.starts_with(['.', '_']));
     let before = before.into_iter().filter(|one| is_moved(&one.name)).collect();
@@ -56,25 +51,4 @@ pub async fn run(app: &App, args: MoveArgs) -> Result<(), Failure> {
     let start = if live { "check the services" } else { "start the services, check them" };
     app.terminal.note(&format!("next: {start}, then delete the originals with skein volume rm"));
     Ok(())
-}
-
-/// For masters and agents before version 0.7.
-async fn through_repository(app: &App, request: MoveDataRequest) -> Result<(), Failure> {
-    let MoveDataRequest { target, to_node: to, node, accept_storage_change, .. } = request;
-    let request = MoveVolumesRequest { target, to_node: to.clone(), node, accept_storage_change };
-    let mut responses = app.api.move_volumes(request).await?;
-    app.on_interrupt("the move continues in the background; next: skein volume ls".to_owned());
-    let mut meter = ProgressMeter::new(&app.terminal);
-    while let Some(response) = responses.message().await? {
-        if let Some(progress) = &response.progress {
-            meter.show(&format!("copying {}", response.volume), progress);
-        } else if !response.moved_replicas.is_empty() {
-            meter.clear();
-            app.report(&format!("the volumes of {} are now on {to}\n", response.moved_replicas.join(", ")))?;
-            app.terminal
-                .note("next: start the services, check them, then delete the originals with skein volume rm");
-            return Ok(());
-        }
-    }
-    Err(ended_early("skein volume ls, which shows the copy that each replica uses"))
 }

@@ -1,6 +1,5 @@
 //! `skein volume restore`: restores one replica, or all replicas of a lost node.
 
-mod legacy;
 mod loss;
 mod node;
 
@@ -12,13 +11,7 @@ use skein_output::{text, volume::short_id};
 use skein_proto::v1::{RestoreVolumeBackupRequest, restore_volume_backup_response::News as RestoreNews};
 
 use super::{ProgressMeter, ended_early};
-use crate::{
-    app::App,
-    completion,
-    failure::Failure,
-    legacy::{capabilities, instance_names},
-    time_argument,
-};
+use crate::{app::App, completion, failure::Failure, time_argument};
 
 /// Restore a replica's volumes from a backup, on the same node or another node
 ///
@@ -84,12 +77,6 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
         super::warn_of_unrestored(app, &[&service_of(app, target).await]).await;
         return app.report(&format!("{target} will use its volumes as they are\n"));
     }
-    if [&args.node, &args.from, &args.from_cluster, &args.into, &args.path, &args.volume]
-        .iter()
-        .any(|one| one.is_some())
-    {
-        capabilities::require_restore_options(app).await?;
-    }
     match &args.node {
         Some(name) => node::restore_node(app, args, name).await,
         None => restore(app, args, target).await,
@@ -100,9 +87,7 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
 async fn service_of(app: &App, replica: &str) -> String {
     match replica.rsplit_once('.').filter(|(_, slot)| slot.parse::<u32>().is_ok()) {
         Some((service, _)) => service.to_owned(),
-        None => instance_names::find(&app.api, replica)
-            .await
-            .map_or_else(|_| replica.to_owned(), |one| one.service_name),
+        None => app.api.instance(replica).await.map_or_else(|_| replica.to_owned(), |one| one.service_name),
     }
 }
 
@@ -118,16 +103,10 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
         new_volume: text(&args.into),
         path: text(&args.path),
         volume: text(&args.volume),
-        to_any_node: args.node.is_some(),
+        to_any_node: false,
     };
     let mut answers = app.api.restore_volumes(request).await?;
-    app.on_interrupt(match args.node {
-        Some(_) => format!(
-            "the restore of {target} continues in the background, but no further replica is restored; next: wait \
-             for it with skein volume tasks, then run this command again"
-        ),
-        None => "the restore continues in the background; next: skein volume tasks".to_owned(),
-    });
+    app.on_interrupt("the restore continues in the background; next: skein volume tasks".to_owned());
     let mut meter = ProgressMeter::new(&app.terminal);
     while let Some(answer) = answers.message().await? {
         match answer.news {
@@ -137,13 +116,13 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
                 let name = args.into.as_deref().unwrap_or(target);
                 let age = text::age(backup.created_at.as_ref(), text::now());
                 let loss = match args.path.as_ref().or(args.volume.as_ref()) {
-                    _ if args.into.is_some() || args.node.is_some() => String::new(),
+                    _ if args.into.is_some() => String::new(),
                     Some(part) => format!("; only {part} returns to its state of {age} ago"),
                     None => format!(", without the writes of the last {age}"),
                 };
                 app.terminal
                     .note(&format!("restoring {name} from backup {} taken at {at}{loss}", short_id(&backup)));
-                if args.to.is_some() && args.into.is_none() && args.node.is_none() {
+                if args.to.is_some() && args.into.is_none() {
                     app.terminal.note(
                         "Later writes are not included. To leave a healthy node, use skein volume move.",
                     );

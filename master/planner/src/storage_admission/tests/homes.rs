@@ -111,7 +111,7 @@ fn services_follow_data_that_has_moved_away_from_its_home() {
     site.cluster.settle();
     let request =
         MoveRequest { target: "shop", from: None, to: site.cluster.node("n3"), accepts_change: false };
-    let change = volume_move::plan(&site.cluster.state, request).unwrap();
+    let change = volume_move::survey(&site.cluster.state, request).unwrap().0;
     site.cluster.accept(CommandKind::Data(DataCommand::Move(change)));
     site.disks = SurveyedCluster::with_data(&[("n3", "shop_project.data")]).disks;
     for name in ["shop_db", "shop_other"] {

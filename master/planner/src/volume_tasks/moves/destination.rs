@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use skein_common::{InstanceId, NodeId, Timestamp, instance::Slot};
 use skein_master_state::state::DataKind;
 use skein_master_state::storage::{
-    operations::{DataMove, OperationKind},
+    operations::DataMove,
     volume_tasks::{MoveWork, VolumeTask},
 };
 
@@ -35,7 +35,7 @@ impl VolumePlanner {
             let mut operations = self.tasks.active_operations();
             id == from
                 || step.avoid.contains(&id)
-                || operations.any(|one| one.kind == OperationKind::DrainNode(id))
+                || operations.any(|one| one.kind.drained_node() == Some(id))
         };
         let mut nodes: Vec<_> = state
             .nodes()

@@ -6,31 +6,22 @@
 use std::collections::BTreeSet;
 
 use skein_common::{
-    NodeId, OperationId, VolumeTaskId,
+    NodeId, VolumeTaskId,
     node::{Availability, Liveness},
 };
 use skein_master_state::{
     ClusterState,
     state::Service,
     storage::{
-        operations::{
-            DataMove, NodeDrain, Operation, OperationKind, OperationState, OperationStep, StepWork,
-        },
+        operations::{DataMove, NodeDrain, Operation, OperationKind, OperationStep, StepWork},
         volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeWork},
     },
 };
 
 use crate::{
     volume_move::{self, MoveRequest},
-    volume_tasks::{VolumePlanner, operations::StepStart},
+    volume_tasks::{OperationKey, VolumePlanner, operations::StepStart},
 };
-
-/// Identifies a request, so that a retry or a repeated command finds its operation.
-#[derive(Debug, Clone, Copy)]
-pub struct OperationKey {
-    pub id: OperationId,
-    pub fingerprint: u64,
-}
 
 /// The services whose data a drain of the node moves. Unless that was requested, a node that is down keeps its data.
 pub fn services_to_move(
@@ -49,8 +40,7 @@ fn target_of(service: &Service) -> &str {
 }
 
 fn waiting(target: String, work: StepWork, after: Vec<usize>, node: NodeId) -> OperationStep {
-    let (state, message, notes) = (OperationState::Waiting, String::new(), Vec::new());
-    OperationStep { target, work, after, state, task: None, node: Some(node), message, notes }
+    OperationStep { after, node: Some(node), ..OperationStep::new(target, work) }
 }
 
 impl VolumePlanner {
@@ -122,26 +112,6 @@ impl VolumePlanner {
         }
         steps.push(waiting(name.clone(), StepWork::Drain(drain), (0..steps.len()).collect(), from));
         Ok(self.new_operation(key, OperationKind::DrainNode(from), name, steps))
-    }
-
-    fn new_operation(
-        &self,
-        key: OperationKey,
-        kind: OperationKind,
-        target: String,
-        steps: Vec<OperationStep>,
-    ) -> Operation {
-        let OperationKey { id, fingerprint } = key;
-        Operation {
-            id,
-            kind,
-            target,
-            fingerprint,
-            steps,
-            canceled: None,
-            created_at: self.now,
-            finished_at: None,
-        }
     }
 
     pub(in crate::volume_tasks) fn start_move_step(

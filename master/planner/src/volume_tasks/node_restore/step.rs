@@ -31,6 +31,7 @@ impl VolumePlanner {
     pub(in crate::volume_tasks) fn start_restore_step(
         &self,
         restore: NodeRestore,
+        caller: &Caller,
         step: &OperationStep,
         (service, slot): crate::volume_tasks::ReplicaKey,
         id: VolumeTaskId,
@@ -60,7 +61,7 @@ impl VolumePlanner {
         if self.restores().any(|task| task.node == node && task.step != TaskStep::Starting) {
             return Ok(StepStart::Wait);
         }
-        let Some(work) = self.remaining_work(restore, &replica, backup, node)? else {
+        let Some(work) = self.remaining_work(restore, caller, &replica, backup, node)? else {
             return Ok(resume_on_shared_data(&replica, backup, node));
         };
         let task = self.new_task(id, VolumeWork::Restore(work.clone()), node);
@@ -133,6 +134,7 @@ impl VolumePlanner {
     fn remaining_work(
         &self,
         restore: NodeRestore,
+        caller: &Caller,
         replica: &Replica,
         backup: &BackupSource,
         node: NodeId,
@@ -144,9 +146,8 @@ impl VolumePlanner {
             volumes: backup.volumes.clone(),
             ..Snapshot::default()
         };
-        // Only operators can start the operation, and they may restore every replica.
         let (mut work, _) = RestoreRequest::default()
-            .replace(&self.state, &Caller::Root, replica, &snapshot, node)
+            .replace(&self.state, caller, replica, &snapshot, node)
             .map_err(explain)?;
         let Some(source) = work.backup.as_mut().filter(|source| !source.volumes.is_empty()) else {
             return Ok(Some(work));

@@ -181,13 +181,11 @@ impl Simulation {
             }
             (VolumeWork::Restore(work), _) if !work.path.is_empty() => {}
             (VolumeWork::Restore(_), TaskStep::Loading) if machine.running.is_empty() => return failed(true),
-            (VolumeWork::Restore(_), step) => {
+            (VolumeWork::Restore(_), _) => {
                 let found = self.repository.iter().find(|(one, _)| one.id == task.work.source().unwrap().id);
                 let Some(&(_, lineage)) = found else { return failed(true) };
                 let was_used = machine.volume.is_some_and(|data| data.was_used);
-                // Masters of version 0.2 cannot record that a load is in progress.
-                let is_partial =
-                    was_used && (self.replicates() || step == TaskStep::Writing) && self.fault(4);
+                let is_partial = was_used && self.fault(4);
                 self.machine(task.node).volume =
                     Some(VolumeData { lineage, was_used, is_partial, is_stale: false });
                 self.machine(task.node).restores += 1;
@@ -216,7 +214,7 @@ impl Simulation {
     }
 
     fn save(&mut self, node: NodeId, data: VolumeData, fresh_start: bool) -> Checked {
-        if fresh_start || self.wants_everything || self.repository.is_empty() {
+        if fresh_start || self.repository.is_empty() {
             self.wanted.insert(data.lineage);
         }
         let snapshot = Snapshot {

@@ -8,7 +8,7 @@ use skein_common::{
     service::{BackupMethod, BackupPolicy, NodeLossRestore, ServiceSpec},
 };
 use skein_master_state::{
-    Capability, CommandKind,
+    CommandKind,
     command::{AdoptedInstance, RecoveryCommand},
     storage::volume_tasks::{CopyWork, RestoreWork, VolumeEffect, VolumeWork},
 };
@@ -18,7 +18,7 @@ use crate::{
     testing::{self, Cluster},
     volume_move::MoveRequest,
     volume_tasks::{
-        moves::requests::OperationKey,
+        OperationKey,
         tests::{SLOT, set_location, with_volumes},
     },
 };
@@ -78,15 +78,13 @@ impl Simulation {
                 next.map_or(Ok(()), |next| self.commit(next))?;
             }
             9 => self.accept_data()?,
-            14.. if state.supports(Capability::Operations) => {
+            14.. => {
                 let key = OperationKey { id: OperationId::from_random(self.cluster.bits()), fingerprint: 0 };
                 let request = MoveRequest { target: "db", from: None, to: node, accepts_change: false };
                 if let Ok(operation) = self.planner().plan_data_move(key, request, true) {
                     self.commit(self.planner().start_operation(operation))?;
                 }
             }
-            // Masters of version 0.2 do not track volumes.
-            _ if !self.replicates() => {}
             10 => drop(self.cluster.accept(CommandKind::DeleteService { id: service, expected: None })),
             11 if !is_shared
                 && !self.is_dump()
@@ -125,8 +123,6 @@ impl Simulation {
         let state = self.cluster.state.clone();
         for service in state.services().filter(|one| state.volumes().backups_of(one.id, SLOT).incomplete) {
             let Ok(next) = self.planner().accept_data((service.id, SLOT)) else { continue };
-            // Masters of version 0.2 treat this as a fresh start.
-            self.wants_everything |= !self.replicates();
             self.commit(next)?;
             if let Some(data) = state
                 .volumes()

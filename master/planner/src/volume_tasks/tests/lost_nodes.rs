@@ -2,9 +2,10 @@
 
 use skein_common::{
     OperationId,
+    access::{Role, User},
     service::{Dependency, DependencyCondition},
 };
-use skein_master_state::{command::RecoveryCommand, storage::operations::Operation};
+use skein_master_state::{access::AccessCommand, command::RecoveryCommand, storage::operations::Operation};
 
 use super::*;
 use crate::volume_tasks::node_restore::NodeRestoreRequest;
@@ -37,7 +38,15 @@ impl Leader {
     fn plan_n1(&mut self, backups: &[Snapshot]) -> Result<Operation, String> {
         self.0.pass(Duration::from_secs(1));
         let (id, node) = (OperationId::from_random(self.0.bits()), self.0.node("n1"));
-        let request = NodeRestoreRequest { id, fingerprint: 0, node, to: None, at: None, from_cluster: "" };
+        let request = NodeRestoreRequest {
+            id,
+            fingerprint: 0,
+            node,
+            to: None,
+            at: None,
+            from_cluster: "",
+            deployer: None,
+        };
         self.planner().plan_node_restore(&request, backups)
     }
 
@@ -203,11 +212,54 @@ fn a_request_that_selects_the_same_backups_follows_the_active_restore() {
     let (other, planner) = (leader.0.node("n2"), leader.planner());
     let repeat = |seconds, to| {
         let at = Some(EPOCH + Duration::from_secs(seconds));
-        let request = NodeRestoreRequest { id, fingerprint: 1, node, to, at, from_cluster: "" };
+        let request =
+            NodeRestoreRequest { id, fingerprint: 1, node, to, at, from_cluster: "", deployer: None };
         planner.repeated_restore(&request, &backups).map(|known| known.unwrap().id)
     };
     assert_eq!(repeat(15, None), Ok(active));
     for (seconds, to) in [(5, None), (25, None), (15, Some(other))] {
         assert!(repeat(seconds, to).unwrap_err().contains("other options"), "{seconds}");
+    }
+}
+
+#[test]
+fn each_step_of_a_deployer_needs_the_current_permissions() {
+    let in_stack = |stack: &str, name: &str| {
+        let name = format!("{stack}_{name}");
+        ServiceSpec {
+            labels: [(STACK_LABEL.to_owned(), stack.to_owned())].into(),
+            ..with_volumes(&name, &[&name])
+        }
+    };
+    let mut app = in_stack("shop", "app");
+    app.depends_on
+        .push(Dependency { service: "shop_db".to_owned(), condition: DependencyCondition::Started });
+    let ann = |role, stack: &str| {
+        let (name, stacks) = ("ann".to_owned(), [stack.to_owned()].into());
+        Arc::new(User { name, role, stacks, privileges: BTreeSet::new(), restricted: false })
+    };
+    for (later, expected) in [
+        (ann(Role::Deployer, "shop"), "Running: shop_db.1 Succeeded, shop_app.1 Running"),
+        (ann(Role::Deployer, "blog"), "Failed: shop_db.1 Succeeded, shop_app.1 Failed"),
+        (ann(Role::Viewer, "shop"), "Failed: shop_db.1 Succeeded, shop_app.1 Failed"),
+    ] {
+        let (mut leader, _) =
+            Leader::with_data_on_n1([in_stack("shop", "db"), app.clone(), in_stack("bank", "db")]);
+        let user = ann(Role::Deployer, "shop");
+        leader.0.accept(CommandKind::Access(AccessCommand::SetUser { user: user.clone() }));
+        leader.set_n1(Liveness::Down);
+        let backups = ["shop_db", "shop_app", "bank_db"].map(|name| backup(name, &[name], 0));
+        let (id, node, deployer) = (OperationId::from_random(1), leader.0.node("n1"), Some(&user));
+        let request =
+            NodeRestoreRequest { id, fingerprint: 0, node, to: None, at: None, from_cluster: "", deployer };
+        leader.commit(
+            leader.planner().start_operation(leader.planner().plan_node_restore(&request, &backups).unwrap()),
+        );
+        leader.settle();
+        let of_operator = NodeRestoreRequest { id: OperationId::from_random(2), deployer: None, ..request };
+        assert_eq!(leader.planner().existing_restore(&of_operator), None);
+        leader.0.accept(CommandKind::Access(AccessCommand::SetUser { user: later }));
+        leader.complete(TaskStep::Writing);
+        assert_eq!(leader.progress(id), expected);
     }
 }

@@ -7,7 +7,6 @@ use skein_common::{
 use skein_master_state::storage::operations::{NodeDrain, Operation, OperationState};
 
 use super::*;
-use crate::volume_tasks::moves::requests::OperationKey;
 
 fn key() -> OperationKey {
     OperationKey { id: OperationId::from_random(1), fingerprint: 0 }

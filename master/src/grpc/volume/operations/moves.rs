@@ -1,37 +1,40 @@
-//! `MoveData` and `DrainNode`: plan an operation, and start it unless the caller wants a preview.
+//! `MoveData`, `MoveVolumes` and `DrainNode`: the calls that start moves.
 //!
 //! Invariant: a request that cannot succeed as planned is rejected before anything is stopped.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use skein_common::OperationId;
-use skein_master_consensus::raft::fnv1a;
-use skein_master_planner::{
-    volume_move::MoveRequest,
-    volume_tasks::{VolumePlanner, moves::requests::OperationKey},
-};
+use skein_master_planner::volume_move::MoveRequest;
 use skein_master_state::{
-    ClusterState, Rejection,
-    storage::operations::{NodeDrain, Operation, StepWork},
+    ClusterState,
+    storage::{
+        operations::{NodeDrain, Operation, OperationState},
+        volume_tasks::VolumeWork,
+    },
 };
 use skein_proto::{convert::duration_from_wire, v1};
+use tokio::time::sleep;
 
-use super::{current_or_preview, invalid, required};
+use super::{invalid, key, required, start};
 use crate::{
     current_call,
-    grpc::request::{
-        read,
-        write::{RequestValidator, fingerprint},
+    grpc::{
+        request::read,
+        volume::{Responder, VolumeResponseStream, respond},
     },
+    leadership::LeaderServices,
     status::CallError,
     volumes::{LeaderVolumes, VolumeError},
 };
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn move_data(
     volumes: &Arc<LeaderVolumes>,
     state: &ClusterState,
     wire: v1::MoveDataRequest,
-) -> Result<v1::Operation, CallError> {
+) -> Result<Operation, CallError> {
     required(&[("target", &wire.target), ("to_node", &wire.to_node)])?;
     let from = read::filter(&wire.node, |name| read::node(state, name))?.map(|node| node.id);
     let (to, accepts_change) = (read::node(state, &wire.to_node)?.id, wire.accept_storage_change);
@@ -39,14 +42,20 @@ pub(super) async fn move_data(
     let body = ("move", &wire.target, from, to, accepts_change, wire.live);
     let key = key(state, &wire.request_id, wire.validate_only, &body)?;
     let request = MoveRequest { target: &wire.target, from, to, accepts_change };
-    start(volumes, key, wire.validate_only, |planner| planner.plan_data_move(key, request, wire.live)).await
+    start(
+        volumes,
+        wire.validate_only,
+        |planner| planner.repeated_move(key),
+        |planner| planner.plan_data_move(key, request, wire.live),
+    )
+    .await
 }
 
 pub(super) async fn drain_node(
     volumes: &Arc<LeaderVolumes>,
     state: &ClusterState,
     wire: v1::DrainNodeRequest,
-) -> Result<v1::Operation, CallError> {
+) -> Result<Operation, CallError> {
     required(&[("node", &wire.node)])?;
     let within = wire.drain_within.map(|within| duration_from_wire("drain_within", within)).transpose();
     let within = within.map_err(|_| invalid("drain_within", "is not a valid duration"))?;
@@ -60,54 +69,57 @@ pub(super) async fn drain_node(
         wire.validate_only,
         &("drain", drain, &avoid, wire.accept_storage_change),
     )?;
-    start(volumes, key, wire.validate_only, |planner| {
-        planner.plan_drain(key, drain, wire.accept_storage_change, &avoid)
-    })
+    start(
+        volumes,
+        wire.validate_only,
+        |planner| planner.repeated_move(key),
+        |planner| planner.plan_drain(key, drain, wire.accept_storage_change, &avoid),
+    )
     .await
 }
 
-pub(super) fn key(
+/// Starts the move of stopped services, and streams its progress.
+pub(in crate::grpc::volume) async fn move_volumes(
+    leader: &LeaderServices,
     state: &ClusterState,
-    request_id: &str,
-    validate_only: bool,
-    body: &impl serde::Serialize,
-) -> Result<OperationKey, CallError> {
-    let options = RequestValidator::default().write(request_id.to_owned(), validate_only, body)?;
-    // A retry arrives at the same ID on any leader.
-    let id =
-        OperationId::from_random(options.request.map_or_else(rand::random, |key| fnv1a(key.id.as_bytes())));
-    let key = OperationKey { id, fingerprint: fingerprint(body) };
-    if state.volume_tasks().operation(id).is_some_and(|known| known.fingerprint != key.fingerprint) {
-        return Err(Rejection::RequestIdReused { id: request_id.to_owned() }.into());
-    }
-    Ok(key)
+    request: v1::MoveVolumesRequest,
+) -> Result<VolumeResponseStream<v1::MoveVolumesResponse>, CallError> {
+    let v1::MoveVolumesRequest { target, to_node, node, accept_storage_change } = request;
+    let request = v1::MoveDataRequest { target, to_node, node, accept_storage_change, ..Default::default() };
+    let volumes = leader.volumes.clone();
+    let id = move_data(&volumes, state, request).await?.id;
+    Ok(respond(leader, 1, async move |caller| caller.result(follow(&volumes, id, &caller).await)))
 }
 
-async fn start(
-    volumes: &Arc<LeaderVolumes>,
-    key: OperationKey,
-    is_preview: bool,
-    plan: impl Fn(&VolumePlanner) -> Result<Operation, String> + Send + Sync,
-) -> Result<v1::Operation, CallError> {
-    let planner = volumes.planner();
-    if let Some(known) = planner.repeated_move(key) {
-        return Ok(current_or_preview(volumes, known));
-    }
-    let mut operation = plan(&planner).map_err(VolumeError::Rejected)?;
-    for step in &operation.steps {
-        if let (StepWork::Move(work), Some(to)) = (&step.work, step.node) {
-            volumes.check_mover(work.from).await?;
-            volumes.check_mover(to).await?;
+/// Sends each new progress report, and returns the last message.
+async fn follow(
+    volumes: &LeaderVolumes,
+    id: OperationId,
+    caller: &Responder<v1::MoveVolumesResponse>,
+) -> Result<v1::MoveVolumesResponse, VolumeError> {
+    let mut reported = None;
+    loop {
+        let planner = volumes.planner();
+        let step = planner.tasks.operation(id).and_then(|operation| operation.steps.first());
+        let step = step.ok_or_else(|| VolumeError::NoOperation(id.to_string()))?;
+        match (step.state, step.task.and_then(|id| planner.tasks.get(id)).map(|task| &task.work)) {
+            (OperationState::Succeeded, Some(VolumeWork::Move(work))) => {
+                let name = |&(id, slot): &_| Some(planner.state.slot_name(planner.state.service(id)?, slot));
+                let moved_replicas = work.replicas.iter().filter_map(name).collect();
+                return Ok(v1::MoveVolumesResponse { moved_replicas, ..Default::default() });
+            }
+            _ if step.is_finished() => {
+                return Err(VolumeError::Rejected(format!("cannot move {}: {}", step.target, step.message)));
+            }
+            (_, Some(VolumeWork::Move(work))) => {
+                let progress = step.task.and_then(|id| volumes.progress(id));
+                if std::mem::replace(&mut reported, progress) != progress && progress.is_some() {
+                    let volume = work.volumes.join(", ");
+                    caller.progress(v1::MoveVolumesResponse { volume, progress, ..Default::default() });
+                }
+            }
+            _ => {}
         }
+        sleep(PROGRESS_INTERVAL).await;
     }
-    if !is_preview {
-        // Another call may have started it in the meantime.
-        let decision = volumes.decide(|planner| {
-            let known = planner.repeated_move(key);
-            operation = known.cloned().map_or_else(|| plan(planner), Ok)?;
-            Ok(known.is_none().then(|| planner.start_operation(operation.clone())))
-        });
-        decision.await?;
-    }
-    Ok(current_or_preview(volumes, &operation))
 }

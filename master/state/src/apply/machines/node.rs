@@ -28,10 +28,7 @@ use crate::{
     },
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     state::{ClusterState, volumes},
-    storage::{
-        operations::OperationKind,
-        volume_tasks::{VolumeEffect, VolumeUpdate},
-    },
+    storage::volume_tasks::{VolumeEffect, VolumeUpdate},
 };
 
 pub(in crate::apply) fn register(
@@ -179,7 +176,7 @@ pub(in crate::apply) fn update(
     let outcome = change(step, id, expected, availability, labels, drain_within)?;
     step.state.volume_tasks.cancel_operations(|operation| {
         let is_withdrawn =
-            availability == Some(Availability::Active) && operation.kind == OperationKind::DrainNode(id);
+            availability == Some(Availability::Active) && operation.kind.drained_node() == Some(id);
         is_withdrawn.then(|| format!("{} was activated", operation.target))
     });
     Ok(outcome)
@@ -188,8 +185,14 @@ pub(in crate::apply) fn update(
 /// The other effects of the update release replicas, so they must not depend on the success of these.
 pub(in crate::apply) fn follow_operation(step: &mut ApplyContext<'_>, update: &VolumeUpdate) {
     for effect in &update.effects {
-        if let VolumeEffect::Availability { node, availability, within } = *effect {
-            let _rejected = change(step, node, None, Some(availability), None, within);
+        match *effect {
+            VolumeEffect::Availability { node, availability, within } => {
+                let _rejected = change(step, node, None, Some(availability), None, within);
+            }
+            VolumeEffect::LeaveTraffic(node) => maintenance::leave_traffic(step, node),
+            // Nothing keeps a vacant node from being deleted.
+            VolumeEffect::NodeRetired(node) => _ = delete(step, node, None, true),
+            _ => {}
         }
     }
 }

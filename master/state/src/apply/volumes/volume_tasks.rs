@@ -94,8 +94,13 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
             data_locations::apply(step, &DataCommand::Move(moved.clone()))?;
         }
         VolumeEffect::Converted(moved, conversion) => data_locations::convert(step, moved, conversion)?,
+        // Data may have arrived, or another copy may have been lost, since the leader's decision.
+        VolumeEffect::NodeRetired(node) if !step.state.is_vacant(*node) => {
+            let message = format!("node {} is still needed", step.state.node_name(*node));
+            return Err(precondition(Precondition::InUse, message));
+        }
         // See `node::follow_operation`.
-        VolumeEffect::Availability { .. } => {}
+        VolumeEffect::Availability { .. } | VolumeEffect::LeaveTraffic(_) | VolumeEffect::NodeRetired(_) => {}
         VolumeEffect::Operation(operation) => {
             step.state.volume_tasks.put_operation(operation.clone());
             // The node may have returned after the operation was planned.

@@ -21,7 +21,8 @@ impl SimCluster {
     }
 
     pub(in crate::cluster) fn upgrade_for(&mut self, action: Action) {
-        if action.capability().is_some_and(|needed| !self.raft.state.supports(needed))
+        if (matches!(action, Action::RetireNode(_))
+            || action.capability().is_some_and(|needed| !self.raft.state.supports(needed)))
             && let Some(line) = self.upgrade()
         {
             self.narrate(&line);

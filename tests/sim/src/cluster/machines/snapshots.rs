@@ -107,7 +107,7 @@ impl SimCluster {
     }
 
     /// Prefers the machines on which there is something to lose.
-    fn select_plain_node(&self, number: usize) -> Option<usize> {
+    pub(in crate::cluster) fn select_plain_node(&self, number: usize) -> Option<usize> {
         let plain = self.machines().filter(|node| self.is_plain_node(*node));
         let (empty, used): (Vec<_>, Vec<_>) =
             plain.partition(|node| self.nodes[*node].engine.disk.is_empty());

@@ -172,8 +172,7 @@ impl SimCluster {
         let (now, id) = (self.master_time(master), VolumeTaskId::from_random(self.dice.bits()));
         let leader =
             self.masters[master].leads.as_deref_mut().filter(|leader| !leader.volumes.is_committing)?;
-        let (driver, agents) =
-            (&mut leader.volumes, leader.sessions.keys().map(|node| (self.nodes[*node].id, true)));
+        let (driver, agents) = (&mut leader.volumes, leader.sessions.keys().map(|node| self.nodes[*node].id));
         driver.tasks.close_outdated_calls(&leader.state);
         let planner = driver.tasks.planner(Arc::new(leader.state.clone()), agents.collect(), now);
         // Once the faults are over, the user accepts the data that a failed restore has left.

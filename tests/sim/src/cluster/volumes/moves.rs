@@ -10,14 +10,14 @@ use skein_master_leader::epoch::LeaderEpoch;
 use skein_master_planner::{
     volume_move::{MoveRequest, services_with_data},
     volume_tasks::{
-        StepResult, Transition, VolumePlanner,
-        moves::requests::{OperationKey, services_to_move},
+        OperationKey, StepResult, Transition, VolumePlanner, moves::requests::services_to_move,
+        retirement::RetirementRequest,
     },
 };
 use skein_master_state::{
     Command, CommandKind,
     storage::{
-        operations::NodeDrain,
+        operations::{NodeDrain, NodeRetirement},
         volume_backups::{VolumeChange, VolumeCommand},
         volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
     },
@@ -32,6 +32,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) enum RequestedMove {
     Drain(NodeDrain),
+    Retire(NodeRetirement),
     Data { target: String, from: NodeId, to: NodeId },
 }
 
@@ -39,6 +40,8 @@ pub(super) fn start(planner: &VolumePlanner, id: OperationId, request: &Requeste
     let key = OperationKey { id, fingerprint: 0 };
     let operation = match request {
         RequestedMove::Drain(drain) => planner.plan_drain(key, *drain, false, &[]),
+        &RequestedMove::Retire(retirement) => planner
+            .plan_retirement(key, RetirementRequest { retirement, accepts_change: false, master: None }),
         RequestedMove::Data { target, from, to } => {
             let request = MoveRequest { target, from: Some(*from), to: *to, accepts_change: false };
             planner.plan_data_move(key, request, true)
@@ -114,7 +117,7 @@ impl SimCluster {
         }
     }
 
-    fn request_move(&mut self, request: RequestedMove) -> Option<()> {
+    pub(super) fn request_move(&mut self, request: RequestedMove) -> Option<()> {
         self.masters[self.raft.leader?].leads.as_mut()?.volumes.moves.push(request);
         Some(())
     }
@@ -199,6 +202,8 @@ impl SimCluster {
                         self.after(0, 1, SimEvent::Activate);
                     }
                 }
+                VolumeEffect::LeaveTraffic(node) => self.record_departure(*node),
+                VolumeEffect::NodeRetired(node) => self.shut_down_retired(*node),
                 _ => {}
             }
         }

@@ -34,7 +34,8 @@ pub(super) fn start(
     node: NodeId,
     backups: &[Snapshot],
 ) -> Option<Transition> {
-    let request = NodeRestoreRequest { id, fingerprint: 0, node, to: None, at: None, from_cluster: "" };
+    let request =
+        NodeRestoreRequest { id, fingerprint: 0, node, to: None, at: None, from_cluster: "", deployer: None };
     let operation = planner.plan_node_restore(&request, backups).ok()?;
     let saved = operation.steps.iter().filter(|step| step.backup().is_some());
     let slots: BTreeSet<_> = saved.filter_map(|step| Some(step.replica()?.1)).collect();

@@ -13,7 +13,7 @@ use super::RestoreArgs;
 use crate::{app::App, command::resources::volume::undeployed, failure::Failure};
 
 /// The node's data that numbered replicas need, and of whose users none is among the `saved` replicas.
-pub(super) fn unsaved(node: &Node, saved: BTreeSet<String>) -> impl Iterator<Item = &NodeData> {
+fn unsaved(node: &Node, saved: BTreeSet<String>) -> impl Iterator<Item = &NodeData> {
     node.data.iter().filter(move |data| {
         matches!(data.need(), DataNeed::InUse | DataNeed::Stopped)
             && data.owner.rsplit_once('.').is_some_and(|(_, slot)| slot.parse::<u32>().is_ok())
@@ -68,12 +68,14 @@ async fn report_lost_homes(app: &App, lost: &Node) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Explains what still needs the node. `is_complete` = no deployed replica does.
+/// Explains what still needs the node. `is_complete` = no deployed replica does; `is_confined` = that is known
+/// only of the caller's stacks.
 pub(super) async fn report_remains(
     app: &App,
     args: &RestoreArgs,
     lost: &Node,
     is_complete: bool,
+    is_confined: bool,
 ) -> Result<(), Failure> {
     report_lost_homes(app, lost).await?;
     let name = args.node.as_deref().unwrap_or_default();
@@ -84,7 +86,8 @@ pub(super) async fn report_remains(
     };
     let undeployed = undeployed::suggest_restores(app, &rest, args.to.as_deref()).await?;
     if is_complete && undeployed.is_empty() {
-        app.report(&format!("no replica depends on the volumes of {name}\n"))?;
+        let whose = if is_confined { " of your stacks" } else { "" };
+        app.report(&format!("no replica{whose} depends on the volumes of {name}\n"))?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use skein_output::{operation::unsuccessful, text, volume::replica as replica_nam
 use skein_proto::v1::{Liveness, Operation, OperationState, OperationStep, RestoreNodeRequest, VolumeBackup};
 
 use super::{
-    RestoreArgs, legacy,
+    RestoreArgs,
     loss::{confirm_loss, not_restored, report_remains},
 };
 use crate::{app::App, command::resources::volume::warn, failure::Failure, terminal::meter::ProgressMeter};
@@ -22,14 +22,15 @@ pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> R
         from_cluster: args.from_cluster.clone().unwrap_or_default(),
         ..Default::default()
     };
-    let Some(preview) = app.api.preview_node_restore(request.clone()).await? else {
-        return Box::pin(legacy::restore_node(app, args, name)).await;
-    };
+    let preview = app.api.preview_node_restore(request.clone()).await?;
     warn(app, &preview.warnings);
     // A node that has just failed may be marked as down during the preview, which then discards its writes.
-    let node = app.api.node(&node.id).await?;
+    let mut node = app.api.node(&node.id).await?;
     let (mut operation, is_lost) =
         (preview.operation.unwrap_or_default(), node.liveness() != Liveness::Ready);
+    // A deployer sees no backups of other stacks, so their data would be reported as having none.
+    let is_confined = !operation.deployer.is_empty();
+    node.data.retain(|data| !is_confined || operation.steps.iter().any(|step| step.target == data.owner));
     // With an ID, it is not a preview: an earlier command has started it.
     if operation.id.is_empty() && !operation.steps.is_empty() {
         if is_lost {
@@ -53,7 +54,7 @@ pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> R
         )));
     }
     if is_lost {
-        report_remains(app, args, &node, count == 0).await?;
+        report_remains(app, args, &node, count == 0, is_confined).await?;
     }
     if count == 0 {
         return Ok(());
