@@ -36,7 +36,7 @@ use self::shared_version::{VolumeUser, is_of_stopped_service, versions_of_others
 use crate::{
     host::selinux,
     images::puller::ImagePuller,
-    legacy,
+    migrate,
     runtime::{
         ContainerConfig, ContainerIdentity, ContainerRuntime, FILE_VOLUMES, Owner, PROJECT_FILES_LABEL,
         RuntimeError,
@@ -121,7 +121,8 @@ impl ProjectFiles {
     /// next container of each volume does it.
     async fn migrate_records(self) -> Option<()> {
         for (volume, copy) in
-            legacy::unmigrated_copies(&*self.runtime, self.owner, &self.directory().ok()?).await?
+            migrate::project_files::unmigrated_copies(&*self.runtime, self.owner, &self.directory().ok()?)
+                .await?
         {
             let _lock = self.lock(format!("{VOLUME}{volume}")).await;
             drop(task::spawn_blocking(move || copy.version()).await);
@@ -153,7 +154,14 @@ impl ProjectFiles {
                 let copy = self.locate(mount, &name, identity).await?;
                 if let Some(file) = copy.file_outside_volume() {
                     let users = bind_users(others, &name);
-                    legacy::move_file_into_volume(&*self.runtime, self.owner, &copy, &file, &users).await?;
+                    migrate::project_files::move_file_into_volume(
+                        &*self.runtime,
+                        self.owner,
+                        &copy,
+                        &file,
+                        &users,
+                    )
+                    .await?;
                 }
                 let is_restart = identity.attempt > 1;
                 let in_use =
@@ -225,7 +233,7 @@ impl ProjectFiles {
     /// Creates the mount's volume if it is missing.
     async fn locate(&self, mount: &Mount, name: &str, user: &ContainerIdentity) -> io::Result<ProjectCopy> {
         let mut copy = ProjectCopy { directory: self.directory()?.join(name), volume: None };
-        let exists = || legacy::has_file_volume(&*self.runtime, self.owner, mount);
+        let exists = || migrate::project_files::has_file_volume(&*self.runtime, self.owner, mount);
         if mount.storage().is_volume()
             || (mount.storage().is_node_local() && (copy.has_moved_into_volume() || exists().await?))
         {

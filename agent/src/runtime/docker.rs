@@ -56,6 +56,7 @@ pub use self::body::devices::DevicePaths;
 pub use self::connection::{EngineTimeouts, InvalidHost};
 pub(crate) use self::freezer::{thaw, thaw_request};
 pub use self::image::login::DockerCredentialStore;
+pub(crate) use self::network::stack_bridges::has_stack_bridge;
 use self::{
     connection::EngineConnection,
     creation::log_config::DefaultLogCache,

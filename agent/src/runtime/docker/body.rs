@@ -157,13 +157,6 @@ pub(super) fn update(assignment: &Assignment) -> ContainerUpdateBody {
     }
 }
 
-/// Earlier releases gave a container without a reservation the lowest weight, so it would starve next to newer ones.
-/// An engine that cannot set weights reports 0.
-pub(super) fn raised_weight(present: Option<i64>, wanted: Option<i64>) -> Option<ContainerUpdateBody> {
-    let is_too_low = (1..wanted?).contains(&present?);
-    is_too_low.then(|| ContainerUpdateBody { cpu_shares: wanted, ..ContainerUpdateBody::default() })
-}
-
 /// A negative amount means unlimited swap.
 fn memory_and_swap(memory: i64, declared: i64) -> i64 {
     if declared < 0 { declared } else { declared.max(memory) }
@@ -435,12 +428,6 @@ mod tests {
         for (ms, seconds) in [(0, 0), (1, 1), (1000, 1), (1001, 2), (u64::MAX, i32::MAX)] {
             assert_eq!(whole_seconds(Duration::from_millis(ms)), seconds, "{ms} ms");
         }
-    }
-
-    #[test]
-    fn only_a_weight_that_is_too_low_is_raised() {
-        let raised = |present| raised_weight(Some(present), Some(102)).and_then(|update| update.cpu_shares);
-        assert_eq!([0, 2, 102, 1_024].map(raised), [None, Some(102), None, None]);
     }
 
     #[test]

@@ -9,7 +9,10 @@ use skein_common::{cause::EngineCause, instance::assignment::Assignment, signal:
 use tokio::time::{self, Instant};
 
 use super::{DockerRuntime, body, call_error::CallError, cpu_weight, view};
-use crate::runtime::{ContainerRuntime as _, RuntimeError};
+use crate::{
+    migrate,
+    runtime::{ContainerRuntime as _, RuntimeError},
+};
 
 /// How often to check whether another removal of the same container has finished.
 const REMOVAL_POLL: Duration = Duration::from_millis(100);
@@ -89,7 +92,9 @@ impl DockerRuntime {
             let inspect = |docker: bollard::Docker| async move { docker.inspect_container(id, None).await };
             let found = self.connection.call(self.connection.limits.read, inspect).await;
             let host = found.map_err(|error| error.on_change(id))?.host_config.unwrap_or_default();
-            let Some(raise) = body::raised_weight(host.cpu_shares, update.cpu_shares) else { return Ok(()) };
+            let Some(raise) = migrate::containers::raised_weight(host.cpu_shares, update.cpu_shares) else {
+                return Ok(());
+            };
             update = raise;
         }
         let call =

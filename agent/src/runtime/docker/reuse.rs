@@ -16,16 +16,14 @@ use bollard::{
     },
     query_parameters::CreateContainerOptions,
 };
-use tokio::{fs, task};
+use tokio::task;
 
 pub(super) use self::ledger::RunLedger;
-use super::{
-    DockerRuntime, labels,
-    network::{routed_address, stack_bridges},
-    sidecars::process_owner,
-    view,
+use super::{DockerRuntime, labels, network::routed_address, sidecars::process_owner, view};
+use crate::{
+    migrate,
+    runtime::{ContainerConfig, Owner, RuntimeError},
 };
-use crate::runtime::{ContainerConfig, Owner, RuntimeError};
 
 impl DockerRuntime {
     pub(super) async fn reuse_container(
@@ -52,9 +50,9 @@ impl DockerRuntime {
         for (target, name) in volumes.filter_map(|mount| mount.target.clone().zip(mount.source.clone())) {
             config.anonymous_volumes.entry(target).or_insert(name);
         }
-        bypass_links(&mut config, present).await;
+        migrate::containers::bypass_links(&mut config, &mounts(present)).await;
         let (mut body, _) = Box::pin(self.request_body(owner, &config, &creator)).await?;
-        stack_bridges::keep_network(&mut body, present);
+        migrate::containers::keep_default_bridge(&mut body, present);
         let (wanted, labels) =
             (body.host_config.clone().unwrap_or_default(), body.labels.clone().unwrap_or_default());
         let is_dead = matches!(
@@ -156,17 +154,6 @@ impl DockerRuntime {
         };
         let update = |docker: Docker| async move { docker.update_container(id, body).await };
         self.connection.call(self.connection.limits.change, update).await.map_err(|error| error.on_change(id))
-    }
-}
-
-/// A container from before version 0.6 mounts a project's files without a link. It fits until their version changes.
-async fn bypass_links(config: &mut ContainerConfig, present: &HostConfig) {
-    for mount in config.container.mounts.iter_mut().filter(|mount| mount.storage().is_plain_files()) {
-        if let Ok(version) = fs::read_link(&mount.source).await
-            && mounts(present).contains(&format!("{}:{}", version.display(), mount.target))
-        {
-            mount.source = version.display().to_string();
-        }
     }
 }
 

@@ -92,30 +92,6 @@ fn aliases(stack: &str, service: &str) -> Vec<String> {
     vec![service.to_owned(), key.to_owned(), format!("{key}.{stack}")]
 }
 
-/// Leaves an existing container on the default bridge, because replacing it would discard its files.
-pub(crate) fn keep_network(body: &mut ContainerCreateBody, present: &HostConfig) {
-    let has_bridge =
-        |host: &HostConfig| host.network_mode.as_ref().is_some_and(|name| name.starts_with(PREFIX));
-    let wanted = body.host_config.get_or_insert_default();
-    if has_bridge(wanted) && !has_bridge(present) {
-        wanted.network_mode = None;
-        body.networking_config = None;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_container_on_the_default_bridge_stays_there() {
-        let host = |name: &str| HostConfig { network_mode: Some(name.to_owned()), ..HostConfig::default() };
-        for (present, wanted, stays) in
-            [("default", "skein_1_a", true), ("skein_1_a", "skein_1_a", false), ("default", "skein-a", false)]
-        {
-            let mut body = ContainerCreateBody { host_config: Some(host(wanted)), ..Default::default() };
-            keep_network(&mut body, &host(present));
-            assert_eq!(body.host_config.unwrap().network_mode.is_none(), stays, "{present}, {wanted}");
-        }
-    }
+pub(crate) fn has_stack_bridge(host: &HostConfig) -> bool {
+    host.network_mode.as_ref().is_some_and(|name| name.starts_with(PREFIX))
 }

@@ -29,7 +29,7 @@ pub(crate) async fn unmigrated_copies(
     Some(copies)
 }
 
-/// A rollback or an older CLI can bring a spec from before the file had a volume.
+/// A rollback can bring a spec from before the file had a volume.
 pub(crate) async fn has_file_volume(
     runtime: &dyn ContainerRuntime,
     owner: Owner,
