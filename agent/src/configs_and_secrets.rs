@@ -171,8 +171,7 @@ impl MountedFiles {
             registry_login_for: image.to_owned(),
             ..v1::FetchConfigRequest::default()
         };
-        // The call fails if the master has no credentials or runs an older version. The node's own credentials are then
-        // used.
+        // The call fails if the master has no credentials. The node's own credentials are then used.
         let content = self.request_from_leader(request, image).await.ok()?;
         RegistryLogin::parse(std::str::from_utf8(&content).ok()?)
     }

@@ -56,6 +56,10 @@ const NEIGHBOURS_LIMIT: Duration = Duration::from_secs(4);
 /// soon as the original reconnects. A single rejection can result from late messages of this agent's previous run.
 const DUPLICATE_REJECTIONS: u32 = 3;
 
+/// The pause between Hellos to a leader that is too old. That leader counts each as a heartbeat, so it does not replace
+/// the node's instances, which keep running.
+const OLD_MASTER_RETRY: Duration = Duration::from_secs(2);
+
 /// A rejection after which the agent exits.
 #[derive(Debug)]
 pub(crate) enum FinalRejection {
@@ -166,6 +170,12 @@ impl Session {
                     self.dialer.redirected(&address, Vec::new());
                     continue;
                 }
+                DisconnectReason::OldMaster => {
+                    self.log_disconnect_reason(&address, &end);
+                    self.dialer.redirected(&address, Vec::new());
+                    time::sleep(OLD_MASTER_RETRY).await;
+                    continue;
+                }
                 DisconnectReason::Ending => return,
                 DisconnectReason::Silent(_) | DisconnectReason::MachineDead => self.dialer.try_last(&address),
                 _ => self.dialer.failed(),
@@ -254,18 +264,9 @@ impl Session {
             term: self.parts.worker.term(),
             description: self.config.description.clone(),
             instances: Vec::new(),
-            joins_parts: true,
             network: self.parts.network.as_ref().map(NetworkHandle::status),
             neighbours: Vec::new(),
             takes_token: !self.credentials.is_secure(),
-            runs_image_tasks: true,
-            runs_volume_tasks: true,
-            extended_volume_tasks: true,
-            moves_volumes: true,
-            replicates_volumes: true,
-            restores_missing_paths: true,
-            surveys_storage: true,
-            serves_logs: true,
         }
     }
 
@@ -317,7 +318,9 @@ impl Session {
             DisconnectReason::Unreachable(_) | DisconnectReason::NoWelcome => "unreachable".to_owned(),
             DisconnectReason::Credentials(error) if error.is_temporary() => "unreachable".to_owned(),
             // Omit the address, because the agent tries each master in turn and all of them give the same reason.
-            DisconnectReason::Credentials(_) | DisconnectReason::Refused(_) => format_error_chain(end),
+            DisconnectReason::Credentials(_) | DisconnectReason::Refused(_) | DisconnectReason::OldMaster => {
+                format_error_chain(end)
+            }
             DisconnectReason::NotObeyed(_)
             | DisconnectReason::OtherTerm { .. }
             | DisconnectReason::Malformed(_) => {

@@ -8,9 +8,14 @@ use std::{
     future::Future,
     io,
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
+use prost::Message as _;
 use skein_agent::{
     agent::{Agent, AgentConfig, AgentHandle},
     runtime::{ContainerRuntime, fake::FakeRuntime},
@@ -26,7 +31,9 @@ use skein_common::{
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
 };
 use skein_proto::{
+    ProtocolRange,
     convert::{Hello, duration_to_wire},
+    routing::PackedChanges,
     v1::{
         self,
         agent_service_server::{AgentService, AgentServiceServer},
@@ -74,6 +81,7 @@ pub struct MockMasterHandle {
     readers: mpsc::Receiver<LogReaderStream>,
     tasks: mpsc::Receiver<VolumeTaskStream>,
     server: JoinHandle<()>,
+    is_before_0_7: Arc<AtomicBool>,
 }
 
 /// The stream of a volume task. Dropping it makes the agent cancel the task.
@@ -89,6 +97,7 @@ pub struct LogReaderStream {
 
 struct ScriptedMaster {
     keys: MockKeyRegistry,
+    is_before_0_7: Arc<AtomicBool>,
     sessions: mpsc::Sender<ScriptedSession>,
     pushes: mpsc::Sender<Streaming<v1::PushLogsRequest>>,
     readers: mpsc::Sender<LogReaderStream>,
@@ -114,7 +123,10 @@ impl AgentService for ScriptedMaster {
         &self,
         _: Request<v1::ArbitrateMirrorRequest>,
     ) -> Result<Response<v1::ArbitrateMirrorResponse>, Status> {
-        Err(Status::unimplemented("not here"))
+        if self.is_before_0_7.load(Relaxed) {
+            return Err(Status::unimplemented(""));
+        }
+        Err(Status::invalid_argument("the request is malformed"))
     }
 
     type ServeImageTasksStream = Streaming<v1::ServeImageTasksResponse>;
@@ -210,12 +222,34 @@ impl MockMasterHandle {
         let (pushes, pushed) = mpsc::channel(16);
         let (readers, reading) = mpsc::channel(16);
         let (tasks, opened) = mpsc::channel(16);
+        let is_before_0_7 = Arc::<AtomicBool>::default();
+        let master = ScriptedMaster {
+            keys: keys.clone(),
+            is_before_0_7: is_before_0_7.clone(),
+            sessions,
+            pushes,
+            readers,
+            tasks,
+        };
         let serve = Server::builder()
-            .add_service(JoinServiceServer::new(keys.clone()))
-            .add_service(AgentServiceServer::new(ScriptedMaster { keys, sessions, pushes, readers, tasks }))
+            .add_service(JoinServiceServer::new(keys))
+            .add_service(AgentServiceServer::new(master))
             .serve_with_incoming(connections);
         let server = tokio::spawn(async move { serve.await.unwrap() });
-        Self { address, sessions: accepted, pushes: pushed, readers: reading, tasks: opened, server }
+        Self {
+            address,
+            sessions: accepted,
+            pushes: pushed,
+            readers: reading,
+            tasks: opened,
+            server,
+            is_before_0_7,
+        }
+    }
+
+    /// Whether the master lacks the calls that version 0.7 added.
+    pub fn set_before_0_7(&self, is_before: bool) {
+        self.is_before_0_7.store(is_before, Relaxed);
     }
 
     /// Accepts the next session, and returns it with its Hello.
@@ -253,6 +287,19 @@ impl MockMasterHandle {
     }
 }
 
+/// The Welcome of a leader of this version.
+pub fn welcome(term: u64, interval: Duration) -> v1::Welcome {
+    v1::Welcome {
+        cluster_id: cluster().to_string(),
+        session_id: "0000000000001".to_owned(),
+        term,
+        heartbeat_interval: Some(duration_to_wire(interval)),
+        protocol: ProtocolRange::OURS.newest,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..v1::Welcome::default()
+    }
+}
+
 pub struct ScriptedSession {
     inbound: Streaming<v1::SessionRequest>,
     outbound: mpsc::Sender<Result<v1::SessionResponse, Status>>,
@@ -278,17 +325,20 @@ impl ScriptedSession {
 
     /// `wants_assignments`: the master was restored from a backup.
     pub async fn welcome_from(&mut self, term: u64, interval: Duration, wants_assignments: bool) {
-        self.term = term;
-        let welcome = v1::Welcome {
-            cluster_id: cluster().to_string(),
-            session_id: "0000000000001".to_owned(),
-            term,
-            heartbeat_interval: Some(duration_to_wire(interval)),
-            masters: Vec::new(),
-            wants_assignments,
-            ..v1::Welcome::default()
-        };
+        self.welcome_with(v1::Welcome { wants_assignments, ..welcome(term, interval) }).await;
+    }
+
+    pub async fn welcome_with(&mut self, welcome: v1::Welcome) {
+        self.term = welcome.term;
         self.send(session_response::Message::Welcome(welcome)).await;
+    }
+
+    pub async fn send_endpoints(&self, mut update: v1::EndpointsUpdate) {
+        let changes =
+            v1::RoutingChanges { services: std::mem::take(&mut update.services), ..Default::default() };
+        for part in PackedChanges::new(changes.encode_to_vec()).into_parts(update, Vec::new().into()) {
+            self.send(session_response::Message::Routing(part)).await;
+        }
     }
 
     pub async fn set(&mut self, assignments: Vec<Assignment>) {

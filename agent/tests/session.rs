@@ -16,11 +16,10 @@ use skein_agent::runtime::fake::FakeRuntime;
 use skein_common::instance::{DesiredState, InstancePhase};
 use skein_proto::{
     ProtocolRange,
-    convert::duration_to_wire,
     v1::{self, session_request, session_response},
 };
 
-use crate::scripted::{CALM, MockMasterHandle, agent, assignment, cluster, id, progress, wait_held, within};
+use crate::scripted::{CALM, MockMasterHandle, agent, assignment, id, progress, wait_held, welcome, within};
 
 #[tokio::test]
 async fn restarted_agent_reports_and_adopts_running_containers() {
@@ -109,19 +108,40 @@ async fn unsupported_protocol_version_closes_the_session() {
     let agent = agent(&[&master], folder.path(), &engine).await;
     let (mut session, hello) = master.accept_hello().await;
     assert_eq!(hello.protocols, ProtocolRange::OURS);
-    let welcome = v1::Welcome {
-        cluster_id: cluster().to_string(),
-        term: 1,
-        heartbeat_interval: Some(duration_to_wire(CALM)),
-        protocol: ProtocolRange::OURS.newest + 1,
-        ..v1::Welcome::default()
-    };
-    session.send(session_response::Message::Welcome(welcome)).await;
+    session.welcome_with(v1::Welcome { protocol: ProtocolRange::OURS.newest + 1, ..welcome(1, CALM) }).await;
     session.wait_ended().await;
     // A protocol version that the agent supports.
     let mut session = master.accept_and_welcome(1).await;
     session.set(vec![assignment(1, DesiredState::Run)]).await;
     session.wait_reported(id(1), 1, InstancePhase::Ready).await;
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn a_master_before_0_7_is_rejected_until_its_upgrade_and_containers_keep_running() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
+    let folder = tempfile::tempdir().unwrap();
+    let agent = agent(&[&master], folder.path(), &engine).await;
+    let mut session = master.accept_and_welcome(1).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
+    drop(session);
+
+    let without_version = |term| v1::Welcome { version: String::new(), ..welcome(term, CALM) };
+    master.set_before_0_7(true);
+    for _ in 0..2 {
+        let (mut session, hello) = master.accept_hello().await;
+        assert_eq!((hello.term, hello.instances.len(), engine.running()), (1, 1, 1));
+        session.welcome_with(without_version(2)).await;
+        assert_eq!(session.next().await, None, "the agent follows the old master");
+    }
+
+    master.set_before_0_7(false);
+    let (mut session, _) = master.accept_hello().await;
+    session.welcome_with(without_version(3)).await;
+    session.set(vec![assignment(1, DesiredState::Run), assignment(2, DesiredState::Run)]).await;
+    session.wait_reported(id(2), 1, InstancePhase::Ready).await;
+    assert_eq!(engine.calls().create, 2, "the first container was replaced");
     agent.stop().await;
 }
 
@@ -153,14 +173,7 @@ async fn new_leader_receives_the_usage_history() {
     // The leader of the second epoch is the same, but has lost its measurements.
     for epoch in [0, 1] {
         let (mut session, _) = master.accept_hello().await;
-        let welcome = v1::Welcome {
-            cluster_id: cluster().to_string(),
-            term: 4,
-            epoch,
-            heartbeat_interval: Some(duration_to_wire(often)),
-            ..v1::Welcome::default()
-        };
-        session.send(session_response::Message::Welcome(welcome)).await;
+        session.welcome_with(v1::Welcome { epoch, ..welcome(4, often) }).await;
         let history = loop {
             match session.next().await {
                 Some(session_request::Message::History(history)) => break history,

@@ -33,7 +33,7 @@ pub fn check_agents(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Reje
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::WrongMode })
 }
 
-/// Whether a client, such as `skein apply` of 0.4, has read the files of a project as Swarm does.
+/// Whether a client has read the files of a project as Swarm does.
 pub fn changes_dialect(state: &ClusterState, deploy: &DeployStack) -> bool {
     let mut others = deploy.services.iter().filter(|spec| !spec.is_in_project());
     others.any(|spec| {
@@ -45,11 +45,11 @@ pub fn changes_dialect(state: &ClusterState, deploy: &DeployStack) -> bool {
 /// Completes a configuration that replaces the current one.
 pub fn keep_omitted_sections(config: &mut v1::ClusterConfig, state: &ClusterState) {
     let current = v1::ClusterConfig::from(state.settings().config.as_ref());
-    // Clients of version 0.2 drop these sections, which would silently stop all renewals.
+    // A client whose protos lack these sections drops them, which would silently stop all renewals.
     config.api = config.api.take().or(current.api);
     config.acme = config.acme.take().or(current.acme);
     config.console = config.console.take().or(current.console);
-    // Nor may an older client lift the cost limit.
+    // Nor may it lift the cost limit.
     config.pools = config.pools.take().or(current.pools);
     config.entry_point = config.entry_point.take().or(current.entry_point);
 }

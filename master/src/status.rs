@@ -146,6 +146,12 @@ pub enum SessionError {
         upgrade: &'static str,
     },
     #[error(
+        "the agent runs version {agent}, but this master (version {}) requires 0.7 or later: upgrade Skein on this \
+         node; its containers keep running",
+        env!("CARGO_PKG_VERSION")
+    )]
+    OldAgent { agent: String },
+    #[error(
         "the node belongs to cluster {theirs}, not to this one ({ours}): check the agent's --masters, or \
          remove its data directory to join this cluster"
     )]
@@ -462,6 +468,7 @@ fn session(error: &SessionError) -> ErrorParts {
         SessionError::NoHello { .. } => (Code::InvalidArgument, "NO_HELLO"),
         SessionError::SecondHello | SessionError::Empty => (Code::InvalidArgument, "MALFORMED_MESSAGE"),
         SessionError::OtherProtocol { .. } => (Code::FailedPrecondition, "OTHER_PROTOCOL"),
+        SessionError::OldAgent { .. } => (Code::FailedPrecondition, "AGENT_TOO_OLD"),
         SessionError::OtherCluster { .. } => (Code::FailedPrecondition, "OTHER_CLUSTER"),
         SessionError::OldIncarnation { .. } => (Code::FailedPrecondition, "OLD_INCARNATION"),
         SessionError::DuplicateNode => (Code::FailedPrecondition, "DUPLICATE_NODE"),

@@ -10430,7 +10430,7 @@ pub mod service_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Endpoints for a node's load balancer, sent by the leader on the Session stream.
+/// Endpoints for a node's load balancer, as a RoutingUpdate carries them and an agent saves them.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -10454,9 +10454,6 @@ pub struct EndpointsUpdate {
     /// Labels of the receiving node, with user labels overriding agent labels. Unset if unchanged.
     #[prost(message, optional, tag = "6")]
     pub labels: ::core::option::Option<NodeLabels>,
-    /// As in AssignmentSet: the update continues in the next message and takes effect when the last part arrives.
-    #[prost(bool, tag = "7")]
-    pub more: bool,
 }
 /// A NetworkUpdate and an EndpointsUpdate, whose content the leader encodes once for all nodes that need it.
 #[derive(Debug)]
@@ -10543,8 +10540,7 @@ pub struct ServiceEndpoints {
     /// Routes, including config IDs. The agent fetches those configs with FetchConfig, without an instance ID.
     #[prost(message, repeated, tag = "10")]
     pub routes: ::prost::alloc::vec::Vec<Route>,
-    /// Replaces routes if any route has rules. Agents older than 0.3 ignore rules, so routes then omits every route that
-    /// shares a host with such a route.
+    /// Replaces routes if it is not empty. Version 0.7 sends and saves routes with rules only here.
     #[prost(message, repeated, tag = "15")]
     pub all_routes: ::prost::alloc::vec::Vec<Route>,
     /// Whether nodes may store the keys and password hashes of these routes on disk.
@@ -13190,10 +13186,10 @@ pub struct InstanceLoad {
     /// Counts since the last report.
     #[prost(message, optional, tag = "4")]
     pub counts: ::core::option::Option<LoadCounts>,
-    /// Requests whose response has not started. 0 before version 0.6.
+    /// Requests whose response has not started.
     #[prost(uint32, tag = "5")]
     pub unanswered: u32,
-    /// WebSockets, and responses that have started but not finished. 0 before version 0.6.
+    /// WebSockets, and responses that have started but not finished.
     #[prost(uint32, tag = "6")]
     pub streams: u32,
 }
@@ -14167,7 +14163,7 @@ pub mod session_request {
 pub struct SessionResponse {
     #[prost(
         oneof = "session_response::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 37, 8, 9, 20, 35, 57"
+        tags = "1, 2, 3, 4, 5, 6, 7, 37, 8, 9, 35, 57"
     )]
     pub message: ::core::option::Option<session_response::Message>,
 }
@@ -14206,23 +14202,21 @@ pub mod session_response {
         /// Requests a volume task.
         #[prost(message, tag = "9")]
         StartVolumeTask(super::StartVolumeTask),
-        /// Endpoints for the node's load balancer.
-        #[prost(message, tag = "20")]
-        Endpoints(super::EndpointsUpdate),
-        /// Sent only to agents that set Hello.network.
+        /// Sent only to agents that set Hello.network and have no load balancer.
         #[prost(message, tag = "35")]
         Network(super::NetworkUpdate),
-        /// Replaces `network` and `endpoints` for agents that set Hello.routing_digest.
+        /// The network and the endpoints, for agents that have a load balancer.
         #[prost(message, tag = "57")]
         Routing(super::RoutingUpdate),
     }
 }
-/// The first message that an agent sends.
+/// The first message that an agent sends. Every agent sets all flags that begin with "Whether the agent supports",
+/// because a leader of version 0.7 reads them.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Hello {
-    /// Always 1, because version 0.1 masters reject any other value. Later masters check newest_protocol first.
+    /// Always 1. See oldest_protocol and newest_protocol.
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
     /// Empty if the agent has never received a Welcome. Another cluster's ID is rejected with FAILED_PRECONDITION.
@@ -14243,14 +14237,13 @@ pub struct Hello {
     /// All instances on the node, whether running or exited.
     #[prost(message, repeated, tag = "7")]
     pub instances: ::prost::alloc::vec::Vec<InstanceReport>,
-    /// Whether the agent supports AssignmentSet.more and EndpointsUpdate.more. If not, each is sent as a single message,
-    /// which limits the node to 16 MiB of assignments.
+    /// Whether the agent supports AssignmentSet.more and NetworkUpdate.more.
     #[prost(bool, tag = "8")]
     pub joins_parts: bool,
     /// Unset if the agent does not support NetworkUpdate.
     #[prost(message, optional, tag = "35")]
     pub network: ::core::option::Option<NetworkStatus>,
-    /// Set if the agent supports RoutingUpdate: the digest of the last one that it has applied, or else empty.
+    /// The digest of the last RoutingUpdate that the agent has applied, or else empty. Always set.
     #[prost(bytes = "bytes", optional, tag = "57")]
     pub routing_digest: ::core::option::Option<::prost::bytes::Bytes>,
     /// With routing_digest: the agent needs only the instances in its own networks, and the endpoints that it uses.
@@ -14273,8 +14266,7 @@ pub struct Hello {
     /// Whether the agent supports StartVolumeTask.
     #[prost(bool, tag = "11")]
     pub runs_volume_tasks: bool,
-    /// Whether the agent supports the volume tasks and fields of version 0.3. An older agent ignores those fields, so it
-    /// would restore a whole volume instead of RestoreVolumes.path, for example.
+    /// Whether the agent supports RestoreVolumes.path and the other optional fields of volume tasks.
     #[prost(bool, tag = "14")]
     pub extended_volume_tasks: bool,
     /// Whether the agent supports StartLogs.serve.
@@ -14283,7 +14275,8 @@ pub struct Hello {
     /// Whether the agent supports SurveyNodeStorage.
     #[prost(bool, tag = "15")]
     pub surveys_storage: bool,
-    /// Whether the agent supports SendVolumes and ReceiveVolumes.
+    /// Whether the agent supports SendVolumes and ReceiveVolumes. The leader rejects an agent that does not, because it is
+    /// older than version 0.7.
     #[prost(bool, tag = "16")]
     pub moves_volumes: bool,
     /// Whether the agent supports HeartbeatAnswer.mirrors and VolumeTask.replicated_paths.
@@ -14295,7 +14288,7 @@ pub struct Hello {
     /// The oldest protocol version that the agent supports.
     #[prost(uint32, tag = "12")]
     pub oldest_protocol: u32,
-    /// The latest protocol version that the agent supports; 0 means only the version in `protocol`.
+    /// The latest protocol version that the agent supports.
     #[prost(uint32, tag = "13")]
     pub newest_protocol: u32,
     /// The last HeartbeatAnswer.revision that the agent has received. Masters that lack this revision were started from an
@@ -14349,8 +14342,7 @@ pub struct Welcome {
     /// assignments and keeps running them until it receives an AssignmentSet.
     #[prost(bool, tag = "9")]
     pub wants_assignments: bool,
-    /// The session's protocol version: the latest that both sides support. 0 means a version 0.1 master, which uses
-    /// protocol 1.
+    /// The session's protocol version: the latest that both sides support.
     #[prost(uint32, tag = "10")]
     pub protocol: u32,
     /// How many of its latest moments the agent sends in UsageHistory. If unset, it sends all.
@@ -14360,6 +14352,9 @@ pub struct Welcome {
     /// in memory, so the agent sends its UsageHistory again.
     #[prost(uint32, tag = "12")]
     pub epoch: u32,
+    /// The leader's version. A leader of version 0.7 leaves it empty.
+    #[prost(string, tag = "13")]
+    pub version: ::prost::alloc::string::String,
 }
 /// Sampling settings. Sent again whenever they change.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -14423,17 +14418,17 @@ pub struct Heartbeat {
     /// Replaces Hello.network. If unset, the status is unchanged.
     #[prost(message, optional, tag = "35")]
     pub network: ::core::option::Option<NetworkStatus>,
-    /// Unset before version 0.4.
+    /// Unset if the agent takes no part in the boots and shutdowns of its machine.
     #[prost(message, optional, tag = "80")]
     pub machine: ::core::option::Option<MachineStatus>,
     /// The container engine has been unresponsive for 20 s. The node is treated as lost even though it sends heartbeats.
     #[prost(bool, tag = "4")]
     pub engine_silent: bool,
-    /// Unset before version 0.3.
+    /// The results of the node's own checks.
     #[prost(message, optional, tag = "10")]
     pub checks: ::core::option::Option<NodeChecks>,
     /// The HeartbeatAnswer.revision that the agent has written to its disk. A later Hello with a lower revision shows that
-    /// the node was restored from a snapshot. 0 before version 0.5.
+    /// the node was restored from a snapshot.
     #[prost(uint64, tag = "90")]
     pub saved_revision: u64,
     /// The demand for an autoscaled service has jumped, so the autoscaler should run now.
@@ -14538,7 +14533,7 @@ pub struct HostFault {
     /// How to fix it.
     #[prost(string, tag = "3")]
     pub remedy: ::prost::alloc::string::String,
-    /// The container engine is unresponsive, but its containers still run. `is_disk` is also set, for older masters.
+    /// The container engine is unresponsive, but its containers still run. `is_disk` is also set.
     #[prost(bool, tag = "4")]
     pub is_engine: bool,
 }
@@ -14727,8 +14722,7 @@ pub struct AssignmentSet {
     /// All of the node's assignments, or one part of them.
     #[prost(message, repeated, tag = "3")]
     pub assignments: ::prost::alloc::vec::Vec<Assignment>,
-    /// The set continues in the next AssignmentSet and takes effect when the last part arrives. Used only if the agent set
-    /// joins_parts.
+    /// The set continues in the next AssignmentSet and takes effect when the last part arrives.
     #[prost(bool, tag = "4")]
     pub more: bool,
 }
@@ -14881,7 +14875,7 @@ pub struct Known {
     /// As in Observed.
     #[prost(message, optional, tag = "3")]
     pub restarts: ::core::option::Option<Restarts>,
-    /// Whether the process has completed, rather than being stopped. Unset before 0.5.
+    /// Whether the process has completed, rather than being stopped. Unset if that was not recorded.
     #[prost(bool, optional, tag = "30")]
     pub completed: ::core::option::Option<bool>,
 }
@@ -14906,13 +14900,13 @@ pub struct StartLogs {
     /// Return the logs of the previous container.
     #[prost(bool, tag = "6")]
     pub previous: bool,
-    /// Set instead of instance_id. Agents before version 0.4 respond with an error.
+    /// Set instead of instance_id.
     #[prost(oneof = "start_logs::Task", tags = "7, 8, 9, 10")]
     pub task: ::core::option::Option<start_logs::Task>,
 }
 /// Nested message and enum types in `StartLogs`.
 pub mod start_logs {
-    /// Set instead of instance_id. Agents before version 0.4 respond with an error.
+    /// Set instead of instance_id.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Task {
         /// Search the node's containers and archives. `tail` applies to the whole result.
@@ -15051,7 +15045,7 @@ pub struct PushLogsRequest {
     /// The attempt (container) that wrote the lines, starting at 1; 0 if unknown.
     #[prost(uint32, tag = "4")]
     pub attempt: u32,
-    /// Set in the first message of a task by agents that support StartLogs.task.
+    /// Set in the first message of a task, because a leader of version 0.7 requires it.
     #[prost(bool, tag = "5")]
     pub runs_task: bool,
     /// The results of a search, in time order.
@@ -15105,7 +15099,7 @@ pub struct ServeExecRequest {
     /// Set in the last message if the command cannot be run or its output cannot be streamed.
     #[prost(string, tag = "3")]
     pub error: ::prost::alloc::string::String,
-    /// Whether the agent supports ExecStart.connect_to. Set only in the first message; earlier versions omit it.
+    /// Set in the first message, because a leader of version 0.7 requires it for ExecStart.connect_to.
     #[prost(bool, tag = "4")]
     pub can_connect: bool,
 }
@@ -15283,7 +15277,7 @@ pub mod agent_service_client {
             self
         }
         /// Each agent opens one stream to the leader. The agent sends Hello, and the leader responds with Welcome, followed by
-        /// a full AssignmentSet, all endpoints, and then incremental updates. A master that is not the leader responds with
+        /// a full AssignmentSet, the routing data, and then incremental updates. A master that is not the leader responds with
         /// Redirect and closes the stream. The agent sends a Report when something changes and a Heartbeat every
         /// heartbeat_interval, which the master acknowledges. Either side closes the stream if it receives nothing for three
         /// intervals. A malformed message closes the stream with INVALID_ARGUMENT.
@@ -15529,7 +15523,7 @@ pub mod agent_service_server {
             + std::marker::Send
             + 'static;
         /// Each agent opens one stream to the leader. The agent sends Hello, and the leader responds with Welcome, followed by
-        /// a full AssignmentSet, all endpoints, and then incremental updates. A master that is not the leader responds with
+        /// a full AssignmentSet, the routing data, and then incremental updates. A master that is not the leader responds with
         /// Redirect and closes the stream. The agent sends a Report when something changes and a Heartbeat every
         /// heartbeat_interval, which the master acknowledges. Either side closes the stream if it receives nothing for three
         /// intervals. A malformed message closes the stream with INVALID_ARGUMENT.

@@ -19,8 +19,7 @@ pub struct ProtocolRange {
 }
 
 impl ProtocolRange {
-    /// The version of the first release, whose agents and masters do not advertise a range.
-    pub const FIRST: u32 = 1;
+    const FIRST: u32 = 1;
     /// The versions that this build supports.
     pub const OURS: Self = Self { oldest: Self::FIRST, newest: Self::FIRST };
 
@@ -60,11 +59,6 @@ mod tests {
             assert_eq!(masters.common(agent), common, "{masters} and {agent}");
             assert_eq!(agent.common(masters), common, "{agent} and {masters}");
         }
-    }
-
-    #[test]
-    fn masters_of_the_first_release_accept_the_version_of_agents() {
-        assert_eq!(AGENT_PROTOCOL, 1);
     }
 
     #[test]

@@ -128,7 +128,7 @@ impl RoutingJoiner {
 impl v1::RoutingUpdate {
     /// Updates the checksums for the agent's next Hello.
     pub fn update_shard_sums(&self, sums: &mut HashMap<u32, u64>) {
-        // A leader of 0.5 sends none, which must not leave those of its predecessor in place.
+        // A full update and the first one of a session have all checksums.
         if self.header.as_ref().is_some_and(|header| header.from_generation.unwrap_or(0) == 0) {
             sums.clear();
         }

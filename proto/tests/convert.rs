@@ -691,7 +691,7 @@ fn every_violation_of_a_spec_is_reported() {
 }
 
 #[test]
-fn hello_is_compatible_with_the_first_release() {
+fn hello_announces_everything_that_a_leader_of_0_7_reads() {
     let protocols = ProtocolRange { oldest: 2, newest: 4 };
     let description = NodeDescription {
         name: "n1".to_owned(),
@@ -714,25 +714,16 @@ fn hello_is_compatible_with_the_first_release() {
         term: 0,
         description,
         instances: Vec::new(),
-        joins_parts: true,
         network: None,
         neighbours: Vec::new(),
         takes_token: false,
-        runs_image_tasks: true,
-        runs_volume_tasks: false,
-        extended_volume_tasks: true,
-        surveys_storage: true,
-        moves_volumes: true,
-        replicates_volumes: true,
-        restores_missing_paths: true,
-        serves_logs: true,
     };
     let wire = v1::Hello::from(&hello);
-    assert_eq!(wire.protocol, 1, "they refuse every other number");
-    assert_eq!(Hello::try_from(wire.clone()).unwrap(), hello);
-    let of_first_release = v1::Hello { oldest_protocol: 0, newest_protocol: 0, ..wire };
-    let protocols = Hello::try_from(of_first_release).unwrap().protocols;
-    assert_eq!(protocols, ProtocolRange { oldest: 1, newest: 1 });
+    assert!(wire.joins_parts && wire.scoped_routing && wire.routing_digest.is_some());
+    assert!(wire.runs_image_tasks && wire.serves_logs && wire.surveys_storage);
+    assert!(wire.runs_volume_tasks && wire.extended_volume_tasks && wire.restores_missing_paths);
+    assert!(wire.moves_volumes && wire.replicates_volumes);
+    assert_eq!(Hello::try_from(wire).unwrap(), hello);
 }
 
 #[test]

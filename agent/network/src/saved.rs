@@ -31,13 +31,12 @@ pub(crate) struct SavedNetwork {
     pub(crate) hosts: BTreeMap<String, IpAddr>,
 }
 
-/// Agents of 0.4 must be able to read the file, and do not know [`MemberState::Fallback`].
 #[derive(Serialize, Deserialize)]
-struct Stored<Keys> {
+struct Stored<Keys, View> {
     keys: Keys,
-    view: NetworkView,
+    view: View,
     hosts: BTreeMap<String, IpAddr>,
-    /// The members that `view` lists as unready instead.
+    /// Versions 0.5 to 0.7 saved the members in [`MemberState::Fallback`] here, and as unready in `view`.
     #[serde(default)]
     fallbacks: Vec<Ipv4Addr>,
     /// Identifies the journal's records that follow this checkpoint.
@@ -56,13 +55,6 @@ pub(crate) fn save_claimed(directory: &Path, ranges: &[Ipv4Network]) -> io::Resu
     durable_file::replace(directory, CLAIMED_FILE, lines.join("\n").as_bytes())
 }
 
-fn with_state(mut view: NetworkView, addresses: &[Ipv4Addr], state: MemberState) -> NetworkView {
-    for address in addresses {
-        view.members.get_mut(address).into_iter().for_each(|member| member.state = state);
-    }
-    view
-}
-
 impl SavedNetwork {
     /// Returns `None` if the file is missing or corrupt. The leader then sends the view and accepts a new key.
     pub(crate) fn load(directory: &Path) -> io::Result<Option<Self>> {
@@ -70,15 +62,20 @@ impl SavedNetwork {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             bytes => bytes?,
         };
-        let saved: Option<Stored<TunnelKeys>> =
+        let saved: Option<Stored<TunnelKeys, NetworkView>> =
             FORMAT.decode(&bytes).ok().and_then(|content| skein_msgpack::from_slice(content).ok());
         if saved.is_none() {
             tracing::warn!(
                 "the network checkpoint is corrupt; keeping the kernel's state until a master responds"
             );
         }
-        Ok(saved.map(|Stored { keys, view, hosts, fallbacks, id }| {
-            let mut view = with_state(view, &fallbacks, MemberState::Fallback);
+        Ok(saved.map(|Stored { keys, mut view, hosts, fallbacks, id }| {
+            for address in &fallbacks {
+                view.members
+                    .get_mut(address)
+                    .into_iter()
+                    .for_each(|member| member.state = MemberState::Fallback);
+            }
             journal::replay(directory, id, &mut view);
             Self { keys, view, hosts }
         }))
@@ -86,11 +83,8 @@ impl SavedNetwork {
 
     /// Returns the journal for the changes from now on.
     pub(crate) fn save(&self, directory: &Path) -> io::Result<Journal> {
-        let fallbacks = self.view.members.values().filter(|member| member.state == MemberState::Fallback);
-        let fallbacks: Vec<_> = fallbacks.map(|member| member.address).collect();
-        let view = with_state(self.view.clone(), &fallbacks, MemberState::Unready);
-        let stored =
-            Stored { keys: &self.keys, view, hosts: self.hosts.clone(), fallbacks, id: rand::random() };
+        let (keys, view, hosts) = (&self.keys, &self.view, self.hosts.clone());
+        let stored = Stored { keys, view, hosts, fallbacks: Vec::new(), id: rand::random() };
         FORMAT.stream_private(directory, FILE, |file| skein_msgpack::write(file, &stored))?;
         Journal::begin(directory, stored.id)
     }
@@ -103,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fallback_is_saved_in_a_form_that_earlier_agents_can_read() {
+    fn a_fallback_survives_in_the_form_of_version_0_7_and_in_the_current_one() {
         let member = NetworkMember {
             address: Ipv4Addr::new(10, 248, 0, 2),
             instance: InstanceId::from_random(1),
@@ -113,16 +107,19 @@ mod tests {
             hostname: String::new(),
             networks: [].into(),
             internal: false,
-            state: MemberState::Fallback,
+            state: MemberState::Unready,
             ipv6: false,
         };
         let mut view = NetworkView::default();
-        view.members.insert(member.address, member);
-        let saved = SavedNetwork { keys: TunnelKeys::generate().unwrap(), view, hosts: [].into() };
+        view.members.insert(member.address, member.clone());
+        let (keys, fallbacks) = (TunnelKeys::generate().unwrap(), vec![member.address]);
+        let old = Stored { keys, view, hosts: [].into(), fallbacks, id: 1 };
         let directory = tempfile::tempdir().unwrap();
-        saved.save(directory.path()).unwrap();
-        let bytes = fs::read(directory.path().join(FILE)).unwrap();
-        assert!(!String::from_utf8_lossy(&bytes).contains("Fallback"));
-        assert_eq!(SavedNetwork::load(directory.path()).unwrap().unwrap().view, saved.view);
+        FORMAT.stream_private(directory.path(), FILE, |file| skein_msgpack::write(file, &old)).unwrap();
+        for _ in 0..2 {
+            let loaded = SavedNetwork::load(directory.path()).unwrap().unwrap();
+            assert_eq!(loaded.view.members[&member.address].state, MemberState::Fallback);
+            loaded.save(directory.path()).unwrap();
+        }
     }
 }

@@ -2,7 +2,7 @@
 //! and service addresses.
 //!
 //! Invariant: the table only drops packets, so it never opens what another firewall closes. Nothing is filtered while
-//! the nodes are unknown, as with masters of 0.2.
+//! the nodes are unknown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

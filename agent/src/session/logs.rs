@@ -147,7 +147,8 @@ impl LogPushStream {
             self.messages.send(v1::PushLogsRequest { error, done: true, ..Default::default() }).await;
     }
 
-    /// Sends one instance's lines, without positions. Drops the sender on return, which closes the request stream.
+    /// Sends the lines of one instance that the leader quotes after a failure. Drops the sender on return, which closes
+    /// the request stream.
     async fn run(self, start: v1::StartLogs) {
         let v1::StartLogs { stream_id, instance_id, follow, tail, since, previous, .. } = start;
         let read = v1::LogRead {

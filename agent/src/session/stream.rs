@@ -75,6 +75,12 @@ pub(crate) enum DisconnectReason {
     Redirected { leader: String, masters: Vec<String> },
     #[error("the master rejected the request: {}", .0.message())]
     Refused(Status),
+    #[error(
+        "the master is older than version 0.7, which this agent (version {}) requires: upgrade the masters; containers \
+         keep running",
+        env!("CARGO_PKG_VERSION")
+    )]
+    OldMaster,
     #[error("the agent rejected the master")]
     NotObeyed(#[source] JoinError),
     #[error("the master sent a message for term {sent} in a session for term {term}")]
@@ -179,7 +185,6 @@ pub(crate) struct SessionLoop<'a> {
     assigned: VecDeque<v1::AssignmentSet>,
     /// Reassembles large sets, which arrive in parts.
     sets: Joiner<v1::AssignmentSet>,
-    endpoints: Joiner<v1::EndpointsUpdate>,
     network: Joiner<v1::NetworkUpdate>,
     routing: RoutingJoiner,
     applied: AppliedReports,
@@ -199,31 +204,16 @@ pub(crate) async fn open<'a>(
     let held = holdings.borrow_and_update().clone();
     let (told, instances) = SentReports::everything(&held.news);
     let (outbox, messages) = mpsc::channel(OUTBOX);
-    let mut hello = v1::Hello::from(&Hello { instances, ..hello });
+    let (node, mut hello) = (hello.node_id, v1::Hello::from(&Hello { instances, ..hello }));
     hello.revision = parts.revision.latest();
-    hello.routing_digest = parts.network.as_ref().map(|network| network.routing_digest().into());
+    hello.routing_digest =
+        Some(parts.network.as_ref().map(NetworkHandle::routing_digest).unwrap_or_default().into());
     hello.routing_shard_sums.clone_from(&parts.routing.shard_sums);
-    hello.scoped_routing = true;
     let hello = session_request::Message::Hello(hello);
     outbox.try_send(v1::SessionRequest { message: Some(hello) }).map_err(|_| DisconnectReason::Ending)?;
     let mut client = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    let greeted = async {
-        let answer =
-            client.session(ReceiverStream::new(messages)).await.map_err(classify_handshake_status)?;
-        let mut inbound = answer.into_inner();
-        let first =
-            inbound.message().await.map_err(classify_handshake_status)?.ok_or(DisconnectReason::Closed)?;
-        Ok::<_, DisconnectReason>((inbound, first))
-    };
-    let (inbound, first) =
-        time::timeout(WELCOME_LIMIT, greeted).await.map_err(|_| DisconnectReason::NoWelcome)??;
-    let welcome = match first.message.ok_or(InvalidMessage::Missing { field: "message" })? {
-        Message::Welcome(welcome) => welcome,
-        Message::Redirect(v1::Redirect { leader, masters }) => {
-            return Err(DisconnectReason::Redirected { leader, masters });
-        }
-        _ => return Err(invalid("message", "the first message must be a Welcome or a Redirect").into()),
-    };
+    let greeted = time::timeout(WELCOME_LIMIT, greet(&mut client, messages, node)).await;
+    let (inbound, welcome) = greeted.map_err(|_| DisconnectReason::NoWelcome)??;
     let cluster = welcome.cluster_id.parse().map_err(|error| invalid("cluster_id", error))?;
     let monitoring = SamplingSettings::try_from(welcome.monitoring.clone().unwrap_or_default())?;
     let welcome = read_welcome(welcome, cluster)?;
@@ -256,11 +246,48 @@ pub(crate) async fn open<'a>(
         resync: None,
         assigned: assigned.into(),
         sets: Joiner::default(),
-        endpoints: Joiner::default(),
         network: Joiner::default(),
         routing: RoutingJoiner::default(),
         applied,
     })
+}
+
+/// Starts the call, and returns the Welcome of a leader that this agent can follow.
+async fn greet(
+    client: &mut AgentServiceClient<Channel>,
+    messages: mpsc::Receiver<v1::SessionRequest>,
+    node: NodeId,
+) -> Result<(Streaming<v1::SessionResponse>, v1::Welcome), DisconnectReason> {
+    let answer = client.session(ReceiverStream::new(messages)).await.map_err(classify_handshake_status)?;
+    let mut inbound = answer.into_inner();
+    let first =
+        inbound.message().await.map_err(classify_handshake_status)?.ok_or(DisconnectReason::Closed)?;
+    let welcome = match first.message.ok_or(InvalidMessage::Missing { field: "message" })? {
+        Message::Welcome(welcome) => welcome,
+        Message::Redirect(v1::Redirect { leader, masters }) => {
+            return Err(DisconnectReason::Redirected { leader, masters });
+        }
+        _ => return Err(invalid("message", "the first message must be a Welcome or a Redirect").into()),
+    };
+    if welcome.version.is_empty() {
+        reject_old_master(client, node).await?;
+    }
+    Ok((inbound, welcome))
+}
+
+/// Versions 0.6 and 0.7 send the same Welcome, but only 0.7 has this call. It rejects a request without a device.
+async fn reject_old_master(
+    client: &mut AgentServiceClient<Channel>,
+    node: NodeId,
+) -> Result<(), DisconnectReason> {
+    let request = v1::ArbitrateMirrorRequest { node_id: node.to_string(), ..Default::default() };
+    match client.arbitrate_mirror(request).await.map_err(classify_handshake_status) {
+        Err(DisconnectReason::Refused(status)) if status.code() == tonic::Code::Unimplemented => {
+            Err(DisconnectReason::OldMaster)
+        }
+        Ok(_) | Err(DisconnectReason::Refused(_)) => Ok(()),
+        Err(broken) => Err(broken),
+    }
 }
 
 async fn own_assignments(worker: &WorkerHandle) -> Vec<v1::AssignmentSet> {
@@ -271,7 +298,7 @@ async fn own_assignments(worker: &WorkerHandle) -> Vec<v1::AssignmentSet> {
 fn read_welcome(wire: v1::Welcome, cluster: ClusterId) -> Result<Welcome, InvalidMessage> {
     let interval = wire.heartbeat_interval.ok_or(InvalidMessage::Missing { field: "heartbeat_interval" })?;
     let interval = duration_from_wire("heartbeat_interval", interval)?;
-    let protocol = if wire.protocol == 0 { ProtocolRange::FIRST } else { wire.protocol };
+    let protocol = wire.protocol;
     let chosen = ProtocolRange { oldest: protocol, newest: protocol };
     if ProtocolRange::OURS.common(chosen).is_none() {
         return Err(invalid(
@@ -510,10 +537,6 @@ impl SessionLoop<'_> {
                 None => Ok(()),
             },
             Message::Delta(delta) => self.assign(delta.try_into()?).await,
-            Message::Endpoints(part) => match self.endpoints.take(part) {
-                Some(update) => self.apply_endpoints(update.into()).await,
-                None => Ok(()),
-            },
             Message::Network(part) => {
                 if let Some((update, network)) = self.network.take(part).zip(self.parts.network.as_ref()) {
                     self.applied.note_network_update(network.apply(update.try_into()?));
@@ -567,15 +590,16 @@ impl SessionLoop<'_> {
     }
 
     async fn apply_routing(&mut self, part: v1::RoutingUpdate) -> Result<(), DisconnectReason> {
-        let Some((update, network)) = self.routing.take(part).zip(self.parts.network.clone()) else {
-            return Ok(());
-        };
-        // After an error, the next session starts with a full update.
-        network.set_routing_digest(&[]);
+        let Some(update) = self.routing.take(part) else { return Ok(()) };
+        // After an error, and without a network to hold the digest, the next session starts with a full update.
+        let network = self.parts.network.clone();
+        network.iter().for_each(|network| network.set_routing_digest(&[]));
         let (view, endpoints) = self.parts.routing.unpack(&update)?;
-        self.applied.note_network_update(network.apply(view.try_into()?));
+        if let Some(network) = &network {
+            self.applied.note_network_update(network.apply(view.try_into()?));
+        }
         self.apply_endpoints(endpoints.into()).await?;
-        if self.resync.is_none() {
+        if let Some(network) = network.filter(|_| self.resync.is_none()) {
             network.set_routing_digest(&update.digest);
         }
         Ok(())

@@ -60,7 +60,7 @@ pub fn scaled_to_zero_update(term: u64, port: u16) -> EndpointsUpdate {
 
 /// Sends the agent a service without instances, and waits until the agent listens on its port.
 pub async fn serve(session: &mut ScriptedSession, term: u64, port: u16) {
-    session.send(session_response::Message::Endpoints((&scaled_to_zero_update(term, port)).into())).await;
+    session.send_endpoints((&scaled_to_zero_update(term, port)).into()).await;
     while !matches!(session.next().await, Some(session_request::Message::EndpointsApplied(applied)) if applied.generation == 1)
     {
     }

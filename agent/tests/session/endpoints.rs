@@ -8,7 +8,7 @@ use skein_agent::{
 };
 use skein_agent_balancer::ProxyConfig;
 use skein_common::ServiceId;
-use skein_proto::v1::{self, session_request, session_response};
+use skein_proto::v1::{self, session_request};
 use tokio::net::TcpStream;
 
 use super::demand::{free_port, scaled_to_zero_update, serve};
@@ -36,7 +36,7 @@ async fn invalid_endpoints_are_ignored_and_saved_ones_served_offline() {
     update.services[0].policy = Some(v1::BalancePolicy { mode: 99, ..Default::default() });
     let other = ServiceId::from_random(10).to_string();
     update.services.push(v1::ServiceEndpoints { service_id: other, ..update.services[0].clone() });
-    session.send(session_response::Message::Endpoints(update)).await;
+    session.send_endpoints(update).await;
     within("the rest of the message", async {
         loop {
             match session.next().await.expect("the session goes on") {

@@ -25,7 +25,7 @@ use skein_agent::{
 };
 use skein_agent_balancer::ProxyConfig;
 use skein_common::endpoint::Endpoint;
-use skein_proto::v1::{session_request, session_response};
+use skein_proto::v1::session_request;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -90,7 +90,7 @@ async fn save_endpoints(master: &mut MockMasterHandle, folder: &Path, port: u16,
     let host = Ipv4Addr::LOCALHOST.to_string();
     update.services[0].ports[0].endpoints =
         vec![Endpoint { instance: id(1), host, port: instance, weight: 100, place: None }];
-    session.send(session_response::Message::Endpoints((&update).into())).await;
+    session.send_endpoints((&update).into()).await;
     while !matches!(session.next().await, Some(session_request::Message::EndpointsApplied(_))) {}
     agent.stop().await;
 }

@@ -73,7 +73,7 @@ pub enum RoutingKey {
 #[derive(Debug)]
 pub struct RoutingPosition {
     node: NodeId,
-    /// The agent accepts a view without the instances of other networks.
+    /// The agent accepts a view without the instances of other networks. Only observers, as in benchmarks, do not.
     is_scoped: bool,
     held: HeldVersion,
     /// Services of which it has all endpoints, because processes of the node use them.
@@ -265,8 +265,8 @@ fn differing(sums: &[u64], known: impl Fn(Shard) -> u64) -> ShardSums {
     (0..=u8::MAX).map(Shard).zip(sums.iter().copied()).filter(|(shard, sum)| known(*shard) != *sum).collect()
 }
 
-/// Ends with the sum of all entries, which identifies the version, and is the whole digest for masters of 0.4. An agent
-/// that has only a part also gets the sum of that part, and the services that it uses.
+/// Ends with the sum of all entries, which identifies the version, and is the whole digest of an agent that has
+/// everything. An agent that has only a part also gets the sum of that part, and the services that it uses.
 fn digest<C: RoutingCodec>(topics: &Topics<C>, scope: &Scope<'_, C>, used: &BTreeSet<ServiceId>) -> Vec<u8> {
     let mut digest = Vec::new();
     if !scope.is_everything {

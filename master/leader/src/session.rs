@@ -26,7 +26,6 @@ const MAX_CHANGED: usize = 1024;
 pub struct PendingNews {
     instances: Vec<InstanceId>,
     all_instances: bool,
-    routing: bool,
 }
 
 impl PendingNews {
@@ -34,8 +33,9 @@ impl PendingNews {
         match news {
             SessionNews::Instances(changed) => self.instances.extend(changed),
             SessionNews::Drained(instance) => self.instances.push(*instance),
-            SessionNews::Routing => self.routing = true,
-            SessionNews::Everything => (self.all_instances, self.routing) = (true, true),
+            // A session reads the routing log whenever it wakes.
+            SessionNews::Routing => {}
+            SessionNews::Everything => self.all_instances = true,
         }
         if self.instances.len() > MAX_CHANGED {
             (self.instances, self.all_instances) = (Vec::new(), true);
@@ -43,39 +43,30 @@ impl PendingNews {
     }
 }
 
-#[derive(Debug, Default)]
-pub struct SessionUpdates {
-    pub assignments: Option<AssignmentUpdate>,
-    /// Only for a balancer that does not read the routing log.
-    pub endpoints: Option<EndpointsUpdate>,
-}
-
 /// What one agent has been sent, and what it has confirmed.
 #[derive(Debug)]
 pub struct SessionSync {
     node: NodeId,
-    balances: bool,
     pub assignments: SentAssignments,
     endpoints: SentEndpoints,
     /// The entry of the endpoint book that the agent's balancer uses.
     confirmed: u64,
-    /// `None` = the agent needs separate network and endpoint updates.
+    /// `None` = the agent has no balancer, and receives only network updates.
     position: Option<RoutingPosition>,
     /// A routing update is due even if nothing has changed, because the agent confirms each one.
     pub wants_response: bool,
 }
 
 impl SessionSync {
-    /// `position`: from the Hello of an agent that reads the routing log.
+    /// `position`: from the Hello of an agent that has a balancer.
     #[must_use]
-    pub fn new(node: NodeId, term: u64, balances: bool, position: Option<RoutingPosition>) -> Self {
+    pub fn new(node: NodeId, term: u64, position: Option<RoutingPosition>) -> Self {
         Self {
             node,
-            balances,
             assignments: SentAssignments::new(node, term),
             endpoints: SentEndpoints::new(term),
             confirmed: 0,
-            position: position.filter(|_| balances),
+            position,
             wants_response: false,
         }
     }
@@ -94,12 +85,8 @@ impl SessionSync {
         &mut self,
         state: &ClusterState,
         books: &DispatchBooks<C>,
-    ) -> SessionUpdates {
-        let assignments = Some(self.assignments.full_update(state, &books.drains.lock()));
-        let node = state.node(self.node).filter(|_| self.balances && !self.reads_routing_log());
-        let endpoints =
-            node.map(|node| self.endpoints.full_update(&books.endpoints.lock(), node.all_labels()));
-        SessionUpdates { assignments, endpoints }
+    ) -> AssignmentUpdate {
+        self.assignments.full_update(state, &books.drains.lock())
     }
 
     pub fn difference<C: RoutingCodec>(
@@ -107,17 +94,12 @@ impl SessionSync {
         state: &ClusterState,
         books: &DispatchBooks<C>,
         news: PendingNews,
-    ) -> SessionUpdates {
-        let assignments = if news.all_instances {
+    ) -> Option<AssignmentUpdate> {
+        if news.all_instances {
             self.assignments.difference_of_all(state, &books.drains.lock())
         } else {
             self.assignments.difference(state, &books.drains.lock(), news.instances)
-        };
-        let node =
-            state.node(self.node).filter(|_| news.routing && self.balances && !self.reads_routing_log());
-        let endpoints =
-            node.and_then(|node| self.endpoints.difference(&books.endpoints.lock(), node.all_labels()));
-        SessionUpdates { assignments, endpoints }
+        }
     }
 
     /// The update from the agent's position to the end of the routing log, with its header. It counts as sent.

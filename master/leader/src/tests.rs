@@ -170,7 +170,7 @@ fn a_slow_commit_does_not_shorten_the_pause_between_withdrawal_passes() {
 fn a_machine_reboots_only_when_all_masters_have_caught_up() {
     let mut cluster = Cluster::new(1);
     let node = cluster.node("n1");
-    cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
+    cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
     let status = MachineStatus { boot: "first".to_owned(), ..MachineStatus::default() };
     cluster.accept(CommandKind::Maintenance(MaintenanceCommand::Report { node, incarnation: 1, status }));
     let queue = MaintenanceCommand::Queue { nodes: vec![node], options: RebootOptions::default() };

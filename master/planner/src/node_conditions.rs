@@ -11,9 +11,12 @@ use skein_common::{
     node::Liveness,
     routed::{HostFault, LARGE_PACKETS_LOST, TUNNEL_PORT},
 };
-use skein_master_state::{AgentCapabilities, AgentCapability, ClusterState};
+use skein_master_state::ClusterState;
 
-use crate::reachability::{PeerContact, Reachability};
+use crate::{
+    liveness::rejection::{AgentRejection, OLD_AGENT, UPGRADE_AGENT},
+    reachability::{PeerContact, Reachability},
+};
 
 /// Well above the time that a heartbeat spends in transit.
 pub const MAX_SKEW: Duration = Duration::from_secs(10);
@@ -63,18 +66,20 @@ impl NodeCondition {
 /// The nodes through which, or on which, a service does not see the clients that it should see.
 fn hiding_clients(state: &ClusterState, checks: &BTreeMap<NodeId, NodeChecks>) -> Vec<NodeCondition> {
     let condition = |(id, latest): (&NodeId, &NodeChecks)| {
-        let agent = AgentCapabilities::of_version(&state.node(*id)?.description.agent_version);
-        let (cause, remedy) = match latest.client_address_error.as_str() {
-            "" if agent.supports(AgentCapability::ClientAddresses) => return None,
-            "" => ("its agent is older than version 0.6", "upgrade the agent"),
-            error => (error, "fix the cause, then run systemctl restart skein-agent on the node"),
-        };
+        let cause = Some(&latest.client_address_error).filter(|cause| !cause.is_empty())?;
+        let remedy = "fix the cause, then run systemctl restart skein-agent on the node";
         let message = format!("clients of published ports appear as a private address: {cause}");
         Some(NodeCondition::new(*id, "ClientAddressesHidden", false, message, remedy))
     };
     let mut routed = state.services().filter(|one| one.spec.networking.routed);
     let matters = routed.any(|one| one.keeps_client_address() && one.needs_client_address());
     checks.iter().filter(|_| matters).filter_map(condition).collect()
+}
+
+/// The nodes that keep their containers, but whose balancers receive no new endpoints.
+fn with_old_agents(state: &ClusterState) -> impl Iterator<Item = NodeCondition> {
+    let held = state.nodes().filter(|node| AgentRejection::is_held_for_version(node));
+    held.map(|node| NodeCondition::new(node.id, "AgentTooOld", true, OLD_AGENT.to_owned(), UPGRADE_AGENT))
 }
 
 /// Returns all conditions, sorted by node. A node's own findings come first, because they explain those of its peers.
@@ -84,7 +89,7 @@ pub fn conditions(
     checks: &BTreeMap<NodeId, NodeChecks>,
 ) -> Vec<NodeCondition> {
     let mut conditions = without_network(state);
-    conditions.extend(hiding_clients(state, checks));
+    conditions.extend(with_old_agents(state).chain(hiding_clients(state, checks)));
     let mut add = |node: &NodeId, kind, breaks_traffic, message, remedy: &str| {
         conditions.push(NodeCondition::new(*node, kind, breaks_traffic, message, remedy));
     };

@@ -18,8 +18,6 @@ pub type AgentExecMessage = Result<v1::ServeExecResponse, Status>;
 pub struct AgentExec {
     pub said: Streaming<v1::ServeExecRequest>,
     pub orders: mpsc::Sender<AgentExecMessage>,
-    /// Earlier versions of the agent can only run commands.
-    pub can_connect: bool,
 }
 
 /// The commands that the leader requests from agents.
@@ -34,7 +32,7 @@ impl ExecStreams {
         let first = timeout(OPENED_WITHIN, said.message()).await;
         let first = first.ok().and_then(Result::ok).flatten().unwrap_or_default();
         let (orders, stream) = mpsc::channel(QUEUE);
-        self.deliver(&first.stream_id, AgentExec { said, orders, can_connect: first.can_connect })?;
+        self.deliver(&first.stream_id, AgentExec { said, orders })?;
         Ok(ReceiverStream::new(stream))
     }
 }

@@ -2,8 +2,6 @@
 //!
 //! Invariant: only an end mark completes a log. A stream that closes without one is interrupted.
 
-mod old_agent;
-
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{
@@ -12,32 +10,24 @@ use futures_util::{
 };
 use skein_common::NodeId;
 use skein_master_consensus::store::Store;
-use skein_master_state::AgentCapability;
 use skein_os::log_merge::MergeDelay;
 use skein_proto::v1::{self, start_logs::Task};
-use tokio::{
-    sync::mpsc,
-    time::{sleep, timeout},
-};
-use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
+use tokio::{sync::mpsc, time::timeout};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
-use self::old_agent::OldAgent;
 use super::{
     AgentStreams, OPENED_WITHIN, StreamOpenError,
     logs::{LogStreams, LogTaskError},
 };
 use crate::{sessions::registry::Mailbox, status::CallError};
 
-const SESSION_CHECK_EVERY: Duration = Duration::from_millis(250);
-
 pub type ReadsForAgent = BoxStream<'static, Result<v1::ServeLogsResponse, Status>>;
-type LogEntry = Result<v1::StreamLogsResponse, LogTaskError>;
 
 /// Dropping it stops all of its reads.
 pub struct NodeLogStream {
     reads: mpsc::UnboundedSender<Vec<v1::LogRead>>,
-    entries: BoxStream<'static, LogEntry>,
+    entries: BoxStream<'static, v1::StreamLogsResponse>,
 }
 
 impl NodeLogStream {
@@ -46,8 +36,8 @@ impl NodeLogStream {
     }
 
     /// Cancel-safe.
-    pub async fn next(&mut self) -> LogEntry {
-        self.entries.next().await.unwrap_or(Err(LogTaskError::Interrupted))
+    pub async fn next(&mut self) -> Result<v1::StreamLogsResponse, LogTaskError> {
+        self.entries.next().await.ok_or(LogTaskError::Interrupted)
     }
 }
 
@@ -85,25 +75,9 @@ impl LogReads {
         Ok(UnboundedReceiverStream::new(added).map(|reads| v1::ServeLogsResponse { reads }).map(Ok).boxed())
     }
 
-    pub async fn open(&self, node: NodeId, follow: bool) -> Result<NodeLogStream, LogTaskError> {
-        let sessions = self.calls.sessions.clone();
-        let mailbox = sessions.of(node).ok_or(StreamOpenError::NotConnected)?;
-        if mailbox.capabilities.supports(AgentCapability::MultiplexedLogs) {
-            // It outlives the session: reopening all logs would add load to an agent that is missing heartbeats.
-            return Ok(self.request_call(node, follow).await?);
-        }
-        let (reads, added) = mpsc::unbounded_channel();
-        let agent = OldAgent { store: self.store.clone(), pushes: self.pushes.clone(), node };
-        let entries = ReceiverStream::new(agent.serve(added, merge_delay(follow)));
-        let session_closed = async move {
-            while sessions.of(node).is_some_and(|current| current.session == mailbox.session) {
-                sleep(SESSION_CHECK_EVERY).await;
-            }
-        };
-        Ok(NodeLogStream { reads, entries: entries.take_until(session_closed).boxed() })
-    }
-
-    async fn request_call(&self, node: NodeId, follow: bool) -> Result<NodeLogStream, StreamOpenError> {
+    /// The stream outlives the session: reopening all logs would add load to an agent that is missing heartbeats.
+    pub async fn open(&self, node: NodeId, follow: bool) -> Result<NodeLogStream, StreamOpenError> {
+        self.calls.sessions.of(node).ok_or(StreamOpenError::NotConnected)?;
         let ask = |session: &Mailbox, stream_id| {
             session.ask_logs(v1::StartLogs {
                 stream_id,
@@ -117,10 +91,7 @@ impl LogReads {
             return Err(StreamOpenError::TooMany { what: self.calls.what });
         }
         let batches = tokio_stream::StreamExt::map_while(batches, Result::ok);
-        Ok(NodeLogStream {
-            reads,
-            entries: batches.flat_map(|batch| stream::iter(batch.entries)).map(Ok).boxed(),
-        })
+        Ok(NodeLogStream { reads, entries: batches.flat_map(|batch| stream::iter(batch.entries)).boxed() })
     }
 }
 

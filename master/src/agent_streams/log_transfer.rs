@@ -82,13 +82,12 @@ impl LogTransfers {
         result
     }
 
-    /// Waits for an agent that has not found this leader yet. `None` = the node is down, or its agent is too old.
+    /// Waits for an agent that has not found this leader yet. `None` = the node is down.
     async fn start_export(&self, from: NodeId) -> Result<Option<AgentLogs>, LogTaskError> {
         let start = v1::StartLogs { task: Some(Task::ExportArchives(true)), ..Default::default() };
         while self.store.snapshot().node(from).is_some_and(|node| node.liveness == Liveness::Ready) {
             match self.exports.start_task(from, &start).await {
                 Err(LogTaskError::Unreachable(_)) => sleep(RETRY_AFTER).await,
-                Err(LogTaskError::TooOld) => break,
                 started => return started.map(Some),
             }
         }
@@ -134,7 +133,7 @@ impl LogTransfers {
         match copied.unwrap_or_else(|_| Err(LogTaskError::Failed("the transfer timed out".to_owned()))) {
             Ok(Some(to)) => tracing::info!(node, to = state.node_name(to), "moved the logs of a node"),
             Ok(None) => {
-                tracing::info!(node, "cannot move the logs of a node that is down, too old or the last one");
+                tracing::info!(node, "cannot move the logs of a node that is down or the last one");
             }
             Err(error) => {
                 tracing::warn!(node, error = &error as &dyn Error, "failed to move all logs of a node");

@@ -27,8 +27,6 @@ pub struct AgentLogs {
 pub enum LogTaskError {
     #[error("the node {0}")]
     Unreachable(#[from] StreamOpenError),
-    #[error("its agent is too old to archive and search logs: upgrade it")]
-    TooOld,
     #[error("the connection to the node was lost")]
     Interrupted,
     #[error("{0}")]
@@ -51,7 +49,7 @@ pub type LogStreams = AgentStreams<AgentLogs>;
 
 impl LogStreams {
     /// Requests a stream from a node, and waits for it.
-    pub async fn start(
+    async fn start(
         self: &Arc<Self>,
         node: NodeId,
         start: &v1::StartLogs,
@@ -69,11 +67,7 @@ impl LogStreams {
         start: &v1::StartLogs,
     ) -> Result<AgentLogs, LogTaskError> {
         let stream = self.start(node, start).await?;
-        match &stream.first {
-            first if !first.runs_task => Err(LogTaskError::TooOld),
-            first if !first.error.is_empty() => Err(LogTaskError::Failed(first.error.clone())),
-            _ => Ok(stream),
-        }
+        if stream.first.error.is_empty() { Ok(stream) } else { Err(LogTaskError::Failed(stream.first.error)) }
     }
 
     /// The last lines of the instance's current or previous container. `None` if there are none, or on any error.

@@ -26,9 +26,6 @@ impl ExecStreams {
             session.ask_exec(v1::StartExec { stream_id, instance_id: instance.id.to_string() })
         };
         let mut agent = self.open(instance.node, ask).await.map_err(|why| format!("its node {why}"))?;
-        if !agent.can_connect {
-            return Err("its agent does not support port forwarding: upgrade it".to_owned());
-        }
         let start = v1::ExecStart { connect_to: Some(ConnectTo::Port(port.into())), ..Default::default() };
         agent.orders.send(Ok(order(exec_request::Message::Start(start)))).await.map_err(|_| LOST)?;
         let started = agent.said.message().await.ok().flatten().ok_or(LOST)?;
@@ -46,7 +43,7 @@ const fn order(message: exec_request::Message) -> v1::ServeExecResponse {
 }
 
 /// Copies bytes in both directions until either side closes.
-async fn relay(AgentExec { mut said, orders, .. }: AgentExec, stream: DuplexStream) {
+async fn relay(AgentExec { mut said, orders }: AgentExec, stream: DuplexStream) {
     let (mut reader, mut writer) = io::split(stream);
     let send = async {
         loop {

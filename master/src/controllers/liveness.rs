@@ -28,18 +28,23 @@ pub struct NodeContacts {
     /// Unresponsive nodes whose instances are not replaced because too many nodes failed together, as of the last
     /// check.
     held: Mutex<BTreeSet<NodeId>>,
-    /// When each [`AgentRejection::RenewedKey`] was last confirmed.
-    renewed_keys: Mutex<BTreeMap<NodeId, Duration>>,
+    /// When each rejection that [needs retries](AgentRejection::needs_retries) was last confirmed.
+    retried: Mutex<BTreeMap<NodeId, Duration>>,
 }
 
 impl NodeContacts {
-    /// Nodes that are ahead of the masters stay rejected until a recovery adopts their instances.
+    /// Nodes that are ahead of the masters stay rejected until a recovery adopts their instances. An agent
+    /// that is too old may need longer than the grace period to find this leader, so its node also starts as rejected.
     #[must_use]
     pub fn new(state: &ClusterState) -> Self {
         let ahead = state.settings().nodes_ahead.iter().filter(|(node, _)| state.node(**node).is_some());
-        let rejections = ahead.map(|(node, &common)| (*node, AgentRejection::OutdatedMasters { common }));
-        let contacts = Mutex::new(Contacts { rejections: rejections.collect(), ..Contacts::default() });
-        Self { started: Instant::now(), contacts, held: Mutex::default(), renewed_keys: Mutex::default() }
+        let ahead = ahead.map(|(node, &common)| (*node, AgentRejection::OutdatedMasters { common }));
+        let old = state.nodes().filter(|node| AgentRejection::is_held_for_version(node));
+        let retried: BTreeMap<_, _> = old.map(|node| (node.id, Duration::ZERO)).collect();
+        let rejections =
+            retried.keys().map(|node| (*node, AgentRejection::OldVersion)).chain(ahead).collect();
+        let contacts = Mutex::new(Contacts { rejections, ..Contacts::default() });
+        Self { started: Instant::now(), contacts, held: Mutex::default(), retried: Mutex::new(retried) }
     }
 
     /// The monotonic time of this epoch.
@@ -57,12 +62,13 @@ impl NodeContacts {
 
     /// Records why the node's agent has no session, until its next message. An unauthenticated hint replaces nothing.
     pub fn reject(&self, node: NodeId, rejection: AgentRejection) {
-        if rejection == AgentRejection::RenewedKey {
-            self.renewed_keys.lock().insert(node, self.now());
+        if rejection.needs_retries() {
+            self.retried.lock().insert(node, self.now());
         }
         let rejections = &mut self.contacts.lock().rejections;
         match (rejections.get(&node), rejection) {
             (Some(AgentRejection::OutdatedMasters { .. }), _)
+            | (Some(AgentRejection::OldVersion), AgentRejection::NameTaken)
             | (Some(_), AgentRejection::UnknownKey | AgentRejection::RenewedKey) => {}
             _ => _ = rejections.insert(node, rejection),
         }
@@ -128,16 +134,15 @@ impl NodeContacts {
         );
     }
 
-    /// A node that is held for its key must fail over once its machine is gone.
-    fn expire_renewed_keys(&self, now: Duration) {
-        let mut confirmed = self.renewed_keys.lock();
+    fn expire_rejections(&self, now: Duration) {
+        let mut confirmed = self.retried.lock();
         confirmed.retain(|_, at| now < *at + RETRIES_WITHIN);
         let rejections = &mut self.contacts.lock().rejections;
-        rejections.retain(|node, one| *one != AgentRejection::RenewedKey || confirmed.contains_key(node));
+        rejections.retain(|node, one| !one.needs_retries() || confirmed.contains_key(node));
     }
 
     pub(crate) fn take(&self) -> Contacts {
-        self.expire_renewed_keys(self.now());
+        self.expire_rejections(self.now());
         let mut contacts = self.contacts.lock();
         let (silent_engines, rejections) = (contacts.silent_engines.clone(), contacts.rejections.clone());
         mem::replace(&mut *contacts, Contacts { silent_engines, rejections, ..Contacts::default() })
@@ -146,14 +151,36 @@ impl NodeContacts {
 
 #[cfg(test)]
 mod tests {
+    use skein_common::node::Liveness;
+    use skein_master_planner::testing::Cluster;
+
     use super::*;
 
     #[test]
-    fn a_node_is_held_for_its_key_only_while_its_agent_retries() {
-        let (contacts, node) = (NodeContacts::new(&ClusterState::default()), NodeId::from_random(1));
-        contacts.reject(node, AgentRejection::RenewedKey);
-        assert!(contacts.take().rejections.contains_key(&node));
-        contacts.expire_renewed_keys(contacts.now() + RETRIES_WITHIN);
-        assert_eq!(contacts.rejection(node), None);
+    fn a_node_is_held_for_its_key_or_version_only_while_its_agent_retries() {
+        for rejection in [AgentRejection::RenewedKey, AgentRejection::OldVersion] {
+            let (contacts, node) = (NodeContacts::new(&ClusterState::default()), NodeId::from_random(1));
+            contacts.reject(node, rejection);
+            assert!(contacts.take().rejections.contains_key(&node));
+            contacts.expire_rejections(contacts.now() + RETRIES_WITHIN);
+            assert_eq!(contacts.rejection(node), None);
+        }
+    }
+
+    #[test]
+    fn a_new_leader_inherits_the_hold_of_an_old_agent_for_a_limited_time() {
+        let mut cluster = Cluster::new(2);
+        let (old, silent) = (cluster.node("n1"), cluster.node("n2"));
+        cluster.accept(cluster.verdict(
+            old,
+            Liveness::Unknown,
+            "its agent is older than version 0.7: upgrade",
+        ));
+        cluster.judge(silent, Liveness::Unknown);
+        let contacts = NodeContacts::new(&cluster.state);
+        contacts.reject(old, AgentRejection::NameTaken);
+        assert_eq!(contacts.take().rejections, [(old, AgentRejection::OldVersion)].into());
+        contacts.expire_rejections(RETRIES_WITHIN);
+        assert_eq!(contacts.rejection(old), None);
     }
 }

@@ -132,7 +132,7 @@ impl ServiceService for Api {
         let is_retry = write.original_outcome(&self.store.snapshot()).is_some();
         let present = before.service_by_name(&spec.name).filter(|_| !is_retry);
         let removal = match present.and_then(|one| check_rules_are_kept(&one.spec, &spec).err()) {
-            // Without an etag, this is how clients of version 0.4 remove rules on purpose.
+            // Without an etag, the client has not read the spec, so it omits the rules on purpose.
             Some(rejection) if expected.is_some() && !knows_rules => {
                 return Err(CallError::from(rejection).into());
             }

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use skein_common::{NodeId, SessionId};
 use skein_master_consensus::store::Store;
 use skein_master_planner::pushed_images::StoredBlob;
-use skein_master_state::AgentCapability;
 use skein_proto::v1::{self, ServeImageTasksRequest as TaskResult, serve_image_tasks_response::Task};
 use tokio::{
     sync::mpsc,
@@ -74,18 +73,12 @@ impl ImageAgents {
             () = sleep(TASK_LIMIT), if has_limit => None,
             () = self.streams.tasks.stopped() => None,
         };
-        let is_old = self
-            .streams
-            .sessions
-            .of(node)
-            .is_some_and(|session| !session.capabilities.supports(AgentCapability::ImageTasks));
         let node = self.store.snapshot().node_name(node);
         match result {
             Some(result) if result.error.is_empty() => Ok(result),
             Some(result) => {
                 Err(ImageError::Failed { node, reason: result.error.chars().take(MAX_ERROR_CHARS).collect() })
             }
-            None if is_old => Err(ImageError::OldAgent { node }),
             None => Err(ImageError::Unreachable { node }),
         }
     }

@@ -21,7 +21,7 @@ impl NodeCopies {
         self.0.iter().any(|one| one.origin() == origin)
     }
 
-    /// Agents before version 0.5 report no digest.
+    /// A node without the image reports no digest.
     fn identified(&self) -> impl Iterator<Item = &Inspection> {
         self.0.iter().filter(|one| !one.digest.is_empty())
     }

@@ -185,8 +185,7 @@ impl LeaderImages {
         match result {
             // The replacement's own pull reports any problem.
             _ if key.is_prefetch => None,
-            // An older agent pulls only once it has the instance.
-            Ok(()) | Err(ImageError::OldAgent { .. }) => {
+            Ok(()) => {
                 let rollout = self.store.snapshot().service(service)?.rollout.clone();
                 if rollout.is_some_and(|rollout| !rollout.pull.is_empty()) {
                     report(String::new(), false).await;

@@ -3,11 +3,14 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use skein_common::{NodeId, Revision, node::Liveness};
-use skein_master_consensus::store::ProposeError;
 use skein_master_leader::routing_log::RoutingPosition;
 use skein_master_planner::liveness::rejection::AgentRejection;
 use skein_master_state::{Command, CommandKind, command::Actor};
-use skein_proto::{ProtocolRange, convert::Hello, v1::session_request};
+use skein_proto::{
+    ProtocolRange,
+    convert::Hello,
+    v1::{self, session_request},
+};
 use tokio::time::timeout;
 
 use super::{
@@ -22,18 +25,20 @@ use crate::{
 /// Timeout for the agent's Hello.
 const HELLO_WITHIN: Duration = Duration::from_secs(5);
 
-/// Returns the Hello and its position in the routing log once its node is registered. `node` is the node that the agent
-/// authenticated as.
+/// Returns the Hello, and its balancer's position in the routing log, once its node is registered. `node` is the node
+/// that the agent authenticated as.
 pub(super) async fn accept(
     context: &SessionContext,
     inbound: &mut SessionRequestStream,
     node: Option<NodeId>,
     source: Option<IpAddr>,
 ) -> Result<(Hello, Option<RoutingPosition>), SessionCloseReason> {
-    let (hello, position, revision) = receive_hello(context, inbound).await?;
-    if let Some(node) = node.filter(|node| *node != hello.node_id) {
-        return Err(CallError::from(AccessError::OtherNode { node: node.to_string() }).into());
-    }
+    let wire = receive_hello(inbound).await?;
+    let (digest, is_scoped) = (wire.routing_digest().to_vec(), wire.scoped_routing);
+    let (revision, sums) = (Revision(wire.revision), routing_codec::shard_sums(&wire.routing_shard_sums));
+    let hello = check_hello(context, wire, node)?;
+    let position =
+        hello.description.balances.then(|| RoutingPosition::new(hello.node_id, digest, sums, is_scoped));
     outdated_masters::check(context, &hello, revision).await?;
     let process = AgentProcess { incarnation: hello.incarnation, source };
     let heartbeat = context.liveness.heartbeat(context.store.snapshot().node_count());
@@ -45,31 +50,40 @@ pub(super) async fn accept(
     Ok((hello, position))
 }
 
-/// Waits for the Hello, and checks that the agent may connect.
-async fn receive_hello(
-    context: &SessionContext,
-    inbound: &mut SessionRequestStream,
-) -> Result<(Hello, Option<RoutingPosition>, Revision), SessionCloseReason> {
+async fn receive_hello(inbound: &mut SessionRequestStream) -> Result<v1::Hello, SessionCloseReason> {
     let late = |_| SessionError::NoHello { within: HELLO_WITHIN };
     let first = timeout(HELLO_WITHIN, inbound.message()).await.map_err(late)?;
     let first = first.map_err(|status| {
         end_of_stream(status).map_or(SessionCloseReason::Gone, SessionCloseReason::Failed)
     })?;
-    let Some(session_request::Message::Hello(wire)) = first.ok_or(SessionCloseReason::Gone)?.message else {
-        return Err(SessionError::NoHello { within: HELLO_WITHIN }.into());
-    };
-    let (digest, is_scoped) = (wire.routing_digest.as_deref().map(<[u8]>::to_vec), wire.scoped_routing);
-    let (revision, sums) = (Revision(wire.revision), routing_codec::shard_sums(&wire.routing_shard_sums));
+    match first.ok_or(SessionCloseReason::Gone)?.message {
+        Some(session_request::Message::Hello(wire)) => Ok(wire),
+        _ => Err(SessionError::NoHello { within: HELLO_WITHIN }.into()),
+    }
+}
+
+/// Checks that the agent may connect.
+fn check_hello(context: &SessionContext, wire: v1::Hello, node: Option<NodeId>) -> Result<Hello, CallError> {
+    // All releases speak protocol 1. Every agent sets this flag since version 0.7, whatever its node can do.
+    let is_supported = wire.moves_volumes;
     let mut hello = Hello::try_from(wire)?;
-    let position = digest.map(|digest| RoutingPosition::new(hello.node_id, digest, sums, is_scoped));
     let masters = context.store.api_addresses();
     hello.description.mark_manager(masters.iter().map(String::as_str));
-    protocol::agree(ProtocolRange::OURS, hello.protocols, &hello.description.agent_version)?;
     if let Some(theirs) = hello.cluster_id.filter(|theirs| *theirs != context.cluster_id) {
         let (ours, theirs) = (context.cluster_id.to_string(), theirs.to_string());
         return Err(SessionError::OtherCluster { ours, theirs }.into());
     }
-    Ok((hello, position, revision))
+    if let Some(node) = node.filter(|node| *node != hello.node_id) {
+        return Err(AccessError::OtherNode { node: node.to_string() }.into());
+    }
+    if !is_supported {
+        if context.store.snapshot().node(hello.node_id).is_some() {
+            context.receivers.heard.reject(hello.node_id, AgentRejection::OldVersion);
+        }
+        return Err(SessionError::OldAgent { agent: hello.description.agent_version }.into());
+    }
+    protocol::agree(ProtocolRange::OURS, hello.protocols, &hello.description.agent_version)?;
+    Ok(hello)
 }
 
 /// Registers the agent's description of its machine, unless the state already has it. After a change of leader all
@@ -103,11 +117,7 @@ async fn register(context: &SessionContext, hello: &Hello, seen: Revision) -> Re
     let preparation = succession::preparation(&state, hello, seen, replaces, connected);
     drop(state);
     if let Some(kind) = preparation {
-        let proposed = context.store.propose(Command::by(Actor::Agent(hello.node_id), kind)).await;
-        if matches!(proposed, Err(ProposeError::NeedsUpgrade { .. })) {
-            contacts.reject(hello.node_id, AgentRejection::OutdatedAgent);
-        }
-        proposed?.outcome?;
+        context.store.propose(Command::by(Actor::Agent(hello.node_id), kind)).await?.outcome?;
     }
     let kind = CommandKind::RegisterNode {
         id: hello.node_id,

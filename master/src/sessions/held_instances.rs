@@ -18,7 +18,7 @@ use skein_common::{
 };
 use skein_master_state::recovery::HeldInstance;
 
-/// Timeout for an agent's assignments. Agents send them immediately, but earlier versions never do.
+/// Timeout for an agent's assignments. Agents send them immediately, but the session may close first.
 const ASSIGNMENTS_WITHIN: Duration = Duration::from_secs(5);
 
 type HeldInstanceMap = BTreeMap<InstanceId, HeldInstance>;

@@ -3,7 +3,7 @@
 use skein_common::{
     instance::InstancePhase, node::maintenance::MachineStatus, placement::constraint::POOL_LABEL,
 };
-use skein_master_state::{Capability, Command, CommandKind, command::Actor, maintenance::MaintenanceCommand};
+use skein_master_state::{Command, CommandKind, command::Actor, maintenance::MaintenanceCommand};
 use skein_proto::v1;
 
 use super::{SessionContext, registry::Mailbox};
@@ -34,9 +34,7 @@ pub(super) async fn exchange(
             context.store.api_addresses().iter().any(|master| node.description.is_host_of(master));
     }
     let takes_orders = !status.boot.is_empty() && state.recovery().is_none();
-    if state.supports(Capability::NodeMaintenance)
-        && state.node(node).is_some_and(|node| node.maintenance.machine != status)
-    {
+    if state.node(node).is_some_and(|node| node.maintenance.machine != status) {
         let report = MaintenanceCommand::Report { node, incarnation: agent.incarnation, status };
         context
             .store

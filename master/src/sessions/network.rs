@@ -2,7 +2,7 @@
 
 use skein_common::{cluster::NetworkMode, routed::NetworkStatus};
 use skein_master_state::{
-    Capability, Command, CommandKind,
+    Command, CommandKind,
     command::Actor,
     networks::{NetworkCommand, NetworkSnapshot},
 };
@@ -13,7 +13,7 @@ use crate::status::CallError;
 
 #[derive(Debug)]
 pub(super) struct SessionNetwork {
-    /// The agent's latest report; `None` = it would close its session on receiving an update.
+    /// The agent's latest report; `None` = it has no network, and receives no updates.
     status: Option<NetworkStatus>,
     sent: Option<NetworkSnapshot>,
 }
@@ -33,10 +33,7 @@ impl SessionNetwork {
     ) -> Result<(), CallError> {
         self.status = reported.or_else(|| self.status.take());
         let (state, node) = (context.store.snapshot(), agent.node);
-        let status = self
-            .status
-            .clone()
-            .map(|status| NetworkStatus { ipv6: status.ipv6 && state.supports(Capability::Ipv6), ..status });
+        let status = self.status.clone();
         if state.network_mode() == NetworkMode::HostPorts
             || state.recovery().is_some()
             || state.node(node).is_none_or(|node| node.network.status == status)

@@ -7,7 +7,7 @@
 use skein_common::{NodeId, Revision};
 use skein_master_planner::liveness::rejection::AgentRejection;
 use skein_master_state::{
-    Capability, Command, CommandKind,
+    Command, CommandKind,
     command::{Actor, RecoveryCommand},
 };
 use skein_proto::convert::Hello;
@@ -20,7 +20,7 @@ pub(super) async fn check(context: &SessionContext, hello: &Hello, seen: Revisio
     let contacts = &context.receivers.heard;
     // The masters' new history reuses the lost revisions, so it must not count.
     let (common, is_comparable) = match contacts.rejection(hello.node_id) {
-        // Agents before version 0.5 report no revision.
+        // An agent that has saved no revision reports 0.
         Some(AgentRejection::OutdatedMasters { common }) => (common, seen != Revision::default()),
         _ if hello.term < context.epoch.term => (context.first_revision, true),
         _ => (context.store.snapshot().revision(), true),
@@ -43,10 +43,7 @@ pub(super) async fn check(context: &SessionContext, hello: &Hello, seen: Revisio
 
 /// A later leader could not tell, because the masters also reuse the lost terms.
 async fn remember(context: &SessionContext, node: NodeId, common: Option<Revision>) -> Result<(), CallError> {
-    let state = context.store.snapshot();
-    if state.supports(Capability::SnapshotDetection)
-        && state.settings().nodes_ahead.get(&node).copied() != common
-    {
+    if context.store.snapshot().settings().nodes_ahead.get(&node).copied() != common {
         let kind = CommandKind::Recovery(RecoveryCommand::MarkAhead { node, common });
         context.store.propose(Command::by(Actor::Agent(node), kind)).await?.outcome?;
     }

@@ -55,7 +55,14 @@ impl Mailbox {
     #[must_use]
     pub fn new(session: SessionId, node: NodeId, incarnation: u64) -> Self {
         let (inbox, wake) = (Mutex::default(), Notify::new());
-        Self { session, node, incarnation, capabilities: AgentCapabilities::default(), inbox, wake }
+        let capabilities = AgentCapabilities::default()
+            .with(AgentCapability::VolumeTasks, true)
+            .with(AgentCapability::ExtendedVolumeTasks, true)
+            .with(AgentCapability::VolumeMoves, true)
+            .with(AgentCapability::ReplicatedVolumes, true)
+            .with(AgentCapability::MissingPathRestores, true)
+            .with(AgentCapability::StorageSurveys, true);
+        Self { session, node, incarnation, capabilities, inbox, wake }
     }
 
     fn put(&self, write: impl FnOnce(&mut Inbox)) {
@@ -84,11 +91,9 @@ impl Mailbox {
         self.request(|inbox| &mut inbox.execs, MAX_REQUESTS, start)
     }
 
-    /// Also returns `false` if the agent is too old.
     #[must_use]
     pub fn ask_image_tasks(&self, start: StartImageTasks) -> bool {
-        self.capabilities.supports(AgentCapability::ImageTasks)
-            && self.request(|inbox| &mut inbox.image_tasks, MAX_REQUESTS, start)
+        self.request(|inbox| &mut inbox.image_tasks, MAX_REQUESTS, start)
     }
 
     #[must_use]
@@ -161,7 +166,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Prompts a message from a node's agent. Agents before version 0.4 respond only with their next heartbeat.
+    /// Prompts a message from a node's agent.
     pub fn request_response(&self, node: NodeId) {
         if let Some(mailbox) = self.of(node) {
             mailbox.put(|inbox| inbox.wants_response = true);

@@ -5,7 +5,7 @@
 //! protocol violation closes only this session.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -25,12 +25,9 @@ use skein_common::{
     monitoring::SamplingSettings,
     routed::NetworkStatus,
 };
-use skein_master_leader::{
-    routing_log::RoutingPosition,
-    session::{SessionSync, SessionUpdates},
-};
+use skein_master_leader::{routing_log::RoutingPosition, session::SessionSync};
 use skein_master_metrics::backfill;
-use skein_master_state::{AgentCapabilities, AgentCapability, Capability, command::AgentInstanceReport};
+use skein_master_state::command::AgentInstanceReport;
 use skein_proto::{
     InvalidMessage, MAX_MESSAGE_BYTES, ProtocolRange,
     convert::{Hello, InParts, Joiner, PART_BYTES, cut, duration_to_wire},
@@ -78,8 +75,6 @@ struct Session<'a> {
     network: SessionNetwork,
     routing: SessionRouting,
     saved_revision: SavedRevision,
-    /// The agent can reassemble a set of assignments that is sent in several parts.
-    joins_parts: bool,
     /// The sampling intervals.
     monitoring: watch::Receiver<Arc<SamplingSettings>>,
     interval: Duration,
@@ -95,8 +90,6 @@ struct Session<'a> {
     neighbours: Vec<(ClusterId, NodeId)>,
     /// Reassembles the assignments that the agent sends in parts.
     assigned: Joiner<v1::AssignmentSet>,
-    /// Reports whose volumes the masters cannot store until their upgrade is complete.
-    early_reports: BTreeMap<InstanceId, InstanceReport>,
 }
 
 /// The session's registration, which is removed on drop however the session closes.
@@ -148,27 +141,16 @@ impl<'a> Session<'a> {
         process: AgentProcess,
     ) -> Result<Self, SessionError> {
         let session = SessionId::from_random(rand::random());
-        let mut mailbox = Mailbox::new(session, hello.node_id, hello.incarnation);
-        mailbox.capabilities = AgentCapabilities::of_version(&hello.description.agent_version)
-            .with(AgentCapability::ImageTasks, hello.runs_image_tasks)
-            .with(AgentCapability::VolumeTasks, hello.runs_volume_tasks)
-            .with(AgentCapability::ExtendedVolumeTasks, hello.extended_volume_tasks)
-            .with(AgentCapability::VolumeMoves, hello.moves_volumes)
-            .with(AgentCapability::ReplicatedVolumes, hello.replicates_volumes)
-            .with(AgentCapability::MissingPathRestores, hello.restores_missing_paths)
-            .with(AgentCapability::StorageSurveys, hello.surveys_storage)
-            .with(AgentCapability::MultiplexedLogs, hello.serves_logs);
-        let mailbox = Arc::new(mailbox);
+        let mailbox = Arc::new(Mailbox::new(session, hello.node_id, hello.incarnation));
         context.dispatch.registry.enter(mailbox.clone())?;
         let agents = context.store.snapshot().node_count().max(context.dispatch.registry.len());
         Ok(Self {
             interval: context.liveness.heartbeat(agents),
             masters: context.store.api_addresses(),
-            sync: SessionSync::new(hello.node_id, context.epoch.term, hello.description.balances, position),
+            sync: SessionSync::new(hello.node_id, context.epoch.term, position),
             network: SessionNetwork::new(hello.network.clone()),
             routing: SessionRouting::default(),
             saved_revision: SavedRevision::default(),
-            joins_parts: hello.joins_parts,
             monitoring: context.dispatch.monitoring.subscribe(),
             entry: SessionRegistration { context: context.clone(), mailbox },
             last_heard: Instant::now(),
@@ -177,7 +159,6 @@ impl<'a> Session<'a> {
             recovers: context.store.snapshot().recovery().is_some(),
             neighbours: hello.neighbours.clone(),
             assigned: Joiner::default(),
-            early_reports: BTreeMap::new(),
             outbox,
             context,
         })
@@ -207,6 +188,7 @@ impl<'a> Session<'a> {
             wants_assignments: self.recovers,
             history_moments: Some(history_moments),
             protocol: ProtocolRange::OURS.common(hello.protocols).unwrap_or_default(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
         }))
         .await?;
         self.send_full_state().await?;
@@ -261,7 +243,7 @@ impl<'a> Session<'a> {
                     Err(status) => return Err(end_of_stream(status).map_or(SessionCloseReason::Gone, SessionCloseReason::Failed)),
                 },
                 () = self.entry.mailbox.woken() => self.empty_inbox().await?,
-                () = self.routing.ready(&self.context.dispatch.turns, self.outbox) => self.send_updates(SessionUpdates::default()).await?,
+                () = self.routing.ready(&self.context.dispatch.turns, self.outbox) => self.send_updates(None).await?,
                 Ok(()) = self.monitoring.changed() => {
                     let monitoring = v1::Monitoring::from(&**self.monitoring.borrow_and_update());
                     self.send_bounded(Message::Monitoring(monitoring)).await?;
@@ -358,10 +340,6 @@ impl<'a> Session<'a> {
     }
 
     async fn handle_heartbeat(&mut self, wire: v1::Heartbeat) -> Result<(), SessionCloseReason> {
-        if !self.early_reports.is_empty() && self.context.store.snapshot().supports(Capability::DataRecords) {
-            let reports = std::mem::take(&mut self.early_reports);
-            self.report(reports.into_values());
-        }
         let status = wire.network.map(NetworkStatus::try_from).transpose()?;
         self.network.record(&self.context, &self.entry.mailbox, status).await?;
         self.saved_revision.record(&self.context, self.entry.mailbox.node, Revision(wire.saved_revision));
@@ -372,7 +350,7 @@ impl<'a> Session<'a> {
         if let Some(load) = wire.load.map(LoadReport::try_from).transpose()? {
             let services = load.ports.iter().map(|port| port.service);
             if self.sync.record_traffic(&self.context.dispatch.books, services) && !self.recovers {
-                self.send_updates(SessionUpdates::default()).await?;
+                self.send_updates(None).await?;
             }
             let node = self.entry.mailbox.node;
             let report = self.context.receivers.measurements.load.record(node, load);
@@ -427,16 +405,9 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    fn report(&mut self, reports: impl IntoIterator<Item = InstanceReport>) {
-        let is_early = !self.context.store.snapshot().supports(Capability::DataRecords);
-        let reports = reports.into_iter().inspect(|report| {
-            self.early_reports.remove(&report.instance);
-            if is_early && report.news.has_volumes() {
-                self.early_reports.insert(report.instance, report.clone());
-            }
-        });
+    fn report(&self, reports: Vec<InstanceReport>) {
         let node = self.entry.mailbox.node;
-        self.context.receivers.observer.record(reports.map(|report| AgentInstanceReport {
+        self.context.receivers.observer.record(reports.into_iter().map(|report| AgentInstanceReport {
             node,
             instance: report.instance,
             news: shortened(report.news),
@@ -468,21 +439,22 @@ impl<'a> Session<'a> {
         if self.recovers {
             return self.follow_recovery().await;
         }
-        let updates = self.sync.difference(&state, &self.context.dispatch.books, inbox.news);
-        self.send_updates(updates).await
+        let assignments = self.sync.difference(&state, &self.context.dispatch.books, inbox.news);
+        self.send_updates(assignments).await
     }
 
-    async fn send_updates(&mut self, updates: SessionUpdates) -> Result<(), SessionCloseReason> {
+    /// Sends the routing data that is due, and then these assignments.
+    async fn send_updates(
+        &mut self,
+        assignments: Option<AssignmentUpdate>,
+    ) -> Result<(), SessionCloseReason> {
         if self.sync.reads_routing_log() {
             self.routing.advance(&self.context, self.outbox, &mut self.sync).await?;
         } else if let Some(update) = self.network.next_update(&self.context) {
             self.send_in_parts(update, Message::Network).await?;
         }
-        if let Some(update) = updates.assignments {
-            self.send_assignments(update).await?;
-        }
-        match updates.endpoints {
-            Some(update) => self.send_in_parts((&update).into(), Message::Endpoints).await,
+        match assignments {
+            Some(update) => self.send_assignments(update).await,
             None => Ok(()),
         }
     }
@@ -517,12 +489,11 @@ impl<'a> Session<'a> {
         if state.node(self.entry.mailbox.node).is_none() {
             return Err(SessionError::NodeRemoved.into());
         }
-        let updates = self.sync.full_update(&state, &self.context.dispatch.books);
-        self.send_updates(updates).await
+        let assignments = self.sync.full_update(&state, &self.context.dispatch.books);
+        self.send_updates(Some(assignments)).await
     }
 
-    /// Sends a large full set in parts that the agent reassembles, and a large diff as several diffs, which every agent
-    /// supports.
+    /// Sends a large full set in parts that the agent reassembles, and a large diff as several diffs.
     async fn send_assignments(&mut self, update: AssignmentUpdate) -> Result<(), SessionCloseReason> {
         match Message::from(&update) {
             Message::Set(set) => self.send_in_parts(set, Message::Set).await,
@@ -542,8 +513,7 @@ impl<'a> Session<'a> {
         whole: M,
         message: fn(M) -> Message,
     ) -> Result<(), SessionCloseReason> {
-        let parts = if self.joins_parts { cut(whole) } else { vec![whole] };
-        for part in parts {
+        for part in cut(whole) {
             self.send_bounded(message(part)).await?;
         }
         Ok(())

@@ -69,14 +69,6 @@ mod tests {
         let gone = NodeId::from_random(98);
         let hello = Hello {
             takes_token: false,
-            runs_image_tasks: false,
-            runs_volume_tasks: true,
-            extended_volume_tasks: true,
-            surveys_storage: true,
-            moves_volumes: true,
-            replicates_volumes: true,
-            restores_missing_paths: true,
-            serves_logs: true,
             protocols: skein_proto::ProtocolRange::OURS,
             cluster_id: None,
             node_id: new,
@@ -84,7 +76,6 @@ mod tests {
             term: 0,
             description: testing::node("n1"),
             instances: Vec::new(),
-            joins_parts: true,
             network: None,
             neighbours: vec![(ours, n1), (ours, n2), (ours, gone), (ClusterId::from_random(2), gone)],
         };

@@ -9,8 +9,6 @@ use super::ErrorParts;
 pub enum ImageError {
     #[error("node {node} is not responding")]
     Unreachable { node: String },
-    #[error("node {node} cannot store images: upgrade its agent")]
-    OldAgent { node: String },
     #[error("node {node}: {reason}")]
     Failed { node: String, reason: String },
     #[error("no node is ready to store the image: see skein node ls")]

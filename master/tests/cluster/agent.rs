@@ -1,4 +1,4 @@
-//! A scripted agent that sends only the messages that the test specifies.
+//! A scripted agent that sends only the messages that the test specifies, but completes image tasks.
 
 use std::net::SocketAddr;
 
@@ -26,6 +26,7 @@ use super::harness::within_timeout;
 
 pub struct ScriptedAgent {
     pub hello: Hello,
+    client: AgentServiceClient<Channel>,
     out: mpsc::Sender<v1::SessionRequest>,
     inbound: Streaming<v1::SessionResponse>,
     sets: Joiner<v1::AssignmentSet>,
@@ -41,18 +42,9 @@ pub fn hello(number: u64) -> Hello {
         term: 0,
         description: testing::node(&format!("n{number}")),
         instances: Vec::new(),
-        joins_parts: true,
         network: None,
         neighbours: Vec::new(),
         takes_token: false,
-        runs_image_tasks: false,
-        runs_volume_tasks: true,
-        extended_volume_tasks: true,
-        surveys_storage: false,
-        serves_logs: false,
-        moves_volumes: false,
-        replicates_volumes: false,
-        restores_missing_paths: false,
     }
 }
 
@@ -65,6 +57,38 @@ pub fn report(instance: InstanceId, attempt: u32, phase: InstancePhase) -> Insta
 pub async fn client(address: SocketAddr) -> AgentServiceClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
     AgentServiceClient::new(endpoint.connect().await.unwrap())
+}
+
+/// Completes every image task with an empty result, so that a rollout does not wait for a pull.
+async fn serve_images(mut client: AgentServiceClient<Channel>, start: v1::StartImageTasks) -> Option<()> {
+    let (results, queue) = mpsc::channel(1);
+    results.try_send(v1::ServeImageTasksRequest { stream_id: start.stream_id, ..Default::default() }).ok()?;
+    let mut tasks = client.serve_image_tasks(ReceiverStream::new(queue)).await.ok()?.into_inner();
+    loop {
+        tasks.message().await.ok()??;
+        results.send(v1::ServeImageTasksRequest::default()).await.ok()?;
+    }
+}
+
+/// Serves a reader of logs: each requested log has one line, which is the ID of its instance.
+pub async fn serve_logs(mut client: AgentServiceClient<Channel>, stream_id: String) -> Option<()> {
+    let (batches, queue) = mpsc::channel(1);
+    batches.try_send(v1::ServeLogsRequest { stream_id, ..Default::default() }).ok()?;
+    let mut requests = client.serve_logs(ReceiverStream::new(queue)).await.ok()?.into_inner();
+    loop {
+        for v1::LogRead { instance_id, .. } in requests.message().await.ok()??.reads {
+            let end = v1::StreamLogsResponse::marked(&instance_id, v1::LogMark::End, String::new());
+            let line = v1::StreamLogsResponse {
+                line: instance_id.clone().into(),
+                instance_id,
+                ..Default::default()
+            };
+            batches
+                .send(v1::ServeLogsRequest { entries: vec![line, end], ..Default::default() })
+                .await
+                .ok()?;
+        }
+    }
 }
 
 impl ScriptedAgent {
@@ -88,7 +112,7 @@ impl ScriptedAgent {
         let first = session_request::Message::Hello(wire);
         out.send(v1::SessionRequest { message: Some(first) }).await.unwrap();
         let inbound = client.session(ReceiverStream::new(queue)).await.unwrap().into_inner();
-        Self { hello, out, inbound, sets: Joiner::default() }
+        Self { hello, client, out, inbound, sets: Joiner::default() }
     }
 
     /// Opens a session, and returns it with its first assignments after the Welcome.
@@ -119,9 +143,14 @@ impl ScriptedAgent {
 
     /// The next message, or the status that ended the stream.
     pub async fn next(&mut self) -> Result<Message, Status> {
-        match within_timeout("a message of the master", self.inbound.message()).await? {
-            Some(message) => Ok(message.message.expect("a message with content")),
-            None => Err(Status::ok("the end")),
+        loop {
+            let response = within_timeout("a message of the master", self.inbound.message()).await?;
+            match response.ok_or(Status::ok("the end"))?.message.expect("a message with content") {
+                Message::StartImageTasks(start) => {
+                    drop(tokio::spawn(serve_images(self.client.clone(), start)))
+                }
+                message => return Ok(message),
+            }
         }
     }
 

@@ -44,12 +44,7 @@ async fn an_address_arrives_before_its_assignment_and_only_at_agents_that_suppor
     );
     assert_eq!((view.nodes.len(), view.peers[&agent.hello.node_id].key), (2, tunnel(2).key));
     old.beat().await;
-    loop {
-        match old.next().await.unwrap() {
-            Message::Heartbeat(_) => break,
-            other => assert!(matches!(other, Message::Endpoints(_)), "{other:?}"),
-        }
-    }
+    assert!(matches!(old.next().await.unwrap(), Message::Heartbeat(_)));
     cluster.stop().await;
 }
 

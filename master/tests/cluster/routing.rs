@@ -22,8 +22,7 @@ use super::{
 async fn connect(cluster: &MasterTestCluster, digest: &[u8]) -> ScriptedAgent {
     let mut hello = Hello { network: Some(tunnel(1)), ..hello(1) };
     hello.description.balances = true;
-    let wire =
-        v1::Hello { routing_digest: Some(digest.to_vec().into()), scoped_routing: true, ..(&hello).into() };
+    let wire = v1::Hello { routing_digest: Some(digest.to_vec().into()), ..(&hello).into() };
     ScriptedAgent::connect_as(cluster.address(cluster.leader().await), hello, wire).await
 }
 
@@ -31,7 +30,7 @@ async fn next_update(agent: &mut ScriptedAgent) -> v1::RoutingUpdate {
     loop {
         match agent.next().await.unwrap() {
             Message::Routing(update) => return update,
-            other => assert!(!matches!(other, Message::Network(_) | Message::Endpoints(_)), "{other:?}"),
+            other => assert!(!matches!(other, Message::Network(_)), "{other:?}"),
         }
     }
 }

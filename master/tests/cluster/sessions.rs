@@ -1,6 +1,6 @@
 //! Sessions: what agents receive, and how sessions are closed.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use skein_common::{
     ClusterId, InstanceId, NodeId, Timestamp,
@@ -9,6 +9,7 @@ use skein_common::{
         load::{EjectionCause, EjectionStatus, FrontLoad, InstanceLoad, LoadReport, PortLoad, RequestCounts},
         usage::HostUsage,
     },
+    node::Liveness,
     service::PortPublishing,
 };
 use skein_master_planner::testing::{publishing, replicated, spec};
@@ -20,7 +21,7 @@ use skein_proto::{
 use tonic::{Code, Request, client::Grpc, codegen::http::uri::PathAndQuery};
 
 use super::{
-    agent::{ScriptedAgent, client, hello, report},
+    agent::{ScriptedAgent, client, hello, report, serve_logs},
     harness::{MasterTestCluster, reason, until, within_timeout},
 };
 
@@ -74,10 +75,7 @@ async fn instance_lifecycle_from_assignment_to_removal() {
 async fn agents_of_other_versions_connect_if_they_share_a_protocol() {
     let cluster = MasterTestCluster::start(1).await;
     let newest = ProtocolRange::OURS.newest;
-    // The first release does not send a range, and supports only version 1.
-    for (number, oldest_protocol, newest_protocol) in
-        [(1, 0, 0), (2, newest, newest), (3, newest, newest + 2)]
-    {
+    for (number, oldest_protocol, newest_protocol) in [(2, newest, newest), (3, newest, newest + 2)] {
         let wire = v1::Hello { oldest_protocol, newest_protocol, ..(&hello(number)).into() };
         let mut agent = ScriptedAgent::connect_as(cluster.address(0), hello(number), wire).await;
         let Message::Welcome(welcome) = agent.next().await.unwrap() else { panic!("no Welcome") };
@@ -88,6 +86,75 @@ async fn agents_of_other_versions_connect_if_they_share_a_protocol() {
     let refused = agent.end().await;
     assert_eq!(reason(&refused), (Code::FailedPrecondition, "OTHER_PROTOCOL".to_owned()));
     assert!(refused.message().ends_with("upgrade the masters"), "{refused}");
+    cluster.stop().await;
+}
+
+/// Sends the Hello of version 0.6 for `n1`, and returns the response.
+async fn connect_old_agent(address: std::net::SocketAddr) -> tonic::Status {
+    let mut old = hello(1);
+    old.description.agent_version = "0.6.0".to_owned();
+    let wire = v1::Hello {
+        moves_volumes: false,
+        replicates_volumes: false,
+        restores_missing_paths: false,
+        ..(&old).into()
+    };
+    ScriptedAgent::connect_as(address, old, wire).await.next().await.unwrap_err()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_before_0_7_is_rejected_and_its_node_keeps_its_instances_under_every_leader() {
+    const DOWN_AFTER: Duration = Duration::from_millis(2_500);
+    let mut cluster = MasterTestCluster::start_with(3, |config| {
+        config.liveness.heartbeat = Duration::from_millis(500);
+        (config.liveness.down_after, config.liveness.grace) = (DOWN_AFTER, DOWN_AFTER);
+    })
+    .await;
+    let mut leader = cluster.leader().await;
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(leader), hello(1)).await;
+    cluster.apply(leader, &spec("web")).await;
+    let (id, _) = agent.assigned().await;
+    agent.report(&[report(id, 1, InstancePhase::Ready)]).await;
+    let refused = connect_old_agent(cluster.address(leader)).await;
+    assert_eq!(reason(&refused), (Code::FailedPrecondition, "AGENT_TOO_OLD".to_owned()));
+    assert!(
+        refused.message().contains("version 0.6.0") && refused.message().contains("upgrade Skein"),
+        "{refused}"
+    );
+    drop(agent);
+
+    // The agent never reaches the second leader.
+    for is_first in [true, false] {
+        // Without a responsive node, no node is marked as down anyway.
+        let (mut other, _) = ScriptedAgent::join(cluster.address(leader), hello(2)).await;
+        let began = Instant::now();
+        while began.elapsed() < 2 * DOWN_AFTER {
+            if is_first {
+                connect_old_agent(cluster.address(leader)).await;
+            }
+            other.beat().await;
+            assert!(matches!(other.next().await.unwrap(), Message::Heartbeat(_)), "n2 has a replacement");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let state = cluster.master(leader).store().snapshot();
+        let node = state.node_by_name("n1").unwrap();
+        assert_eq!((node.liveness, state.instance_count()), (Liveness::Unknown, 1));
+        assert_eq!(node.liveness_reason, "its agent is older than version 0.7: upgrade Skein on the node");
+        let listed =
+            cluster.nodes(leader).list_node_conditions(v1::ListNodeConditionsRequest::default()).await;
+        let conditions = listed.unwrap().into_inner().conditions;
+        let found = conditions.iter().find(|one| one.r#type == "AgentTooOld").unwrap();
+        assert!(found.node_id == node.id.to_string() && found.breaks_traffic, "NodeDegraded needs {found:?}");
+        if is_first {
+            cluster.stop_one(leader).await;
+            leader = cluster.leader().await;
+        }
+    }
+
+    let (_upgraded, set) =
+        ScriptedAgent::join(cluster.address(leader), Hello { incarnation: 2, ..hello(1) }).await;
+    let AssignmentContent::Full(kept) = set.content else { panic!("{set:?}") };
+    assert_eq!(Vec::from_iter(kept.iter().map(|one| (one.instance, one.desired))), [(id, DesiredState::Run)]);
     cluster.stop().await;
 }
 
@@ -358,28 +425,23 @@ async fn logs_come_from_the_agent_through_any_master() {
         ..Default::default()
     };
     let mut lines = cluster.instances(follower).stream_logs(request).await.unwrap().into_inner();
-    let start = loop {
-        if let Message::StartLogs(start) = agent.next().await.unwrap() {
-            break start;
-        }
-    };
-    assert_eq!(start.instance_id, id.to_string());
-    let line = |text: &'static str| v1::LogLine {
-        stream: v1::LogStream::Stdout.into(),
-        line: text.as_bytes().into(),
-        ..Default::default()
-    };
-    let pushed = [
-        v1::PushLogsRequest { stream_id: start.stream_id, lines: vec![line("one")], ..Default::default() },
-        v1::PushLogsRequest { lines: vec![line("two")], ..Default::default() },
-    ];
     let mut pusher = client(cluster.address(leader)).await;
-    pusher.push_logs(tokio_stream::iter(pushed)).await.unwrap();
-    for text in ["one", "two"] {
-        let got = within_timeout("a line", lines.message()).await.unwrap().unwrap();
-        assert_eq!((got.line.as_ref(), got.instance_name.as_str()), (text.as_bytes(), "web.1"));
-        assert_eq!(got.node_name, "n1");
-    }
+    let reader = pusher.clone();
+    tokio::spawn(async move {
+        while let Ok(message) = agent.next().await {
+            match message {
+                Message::StartLogs(start) => drop(tokio::spawn(serve_logs(reader.clone(), start.stream_id))),
+                Message::Delta(delta) => {
+                    let id = delta.upserts[0].instance_id.parse().unwrap();
+                    agent.report(&[report(id, 1, InstancePhase::Running)]).await;
+                }
+                _ => {}
+            }
+        }
+    });
+    let got = within_timeout("a line", lines.message()).await.unwrap().unwrap();
+    assert_eq!((got.line.as_ref(), got.instance_name.as_str()), (id.to_string().as_bytes(), "web.1"));
+    assert_eq!(got.node_name, "n1");
     assert!(within_timeout("the end", lines.message()).await.unwrap().is_none());
 
     let follow = v1::StreamLogsRequest {
@@ -389,29 +451,13 @@ async fn logs_come_from_the_agent_through_any_master() {
     };
     let mut lines = cluster.instances(follower).stream_logs(follow).await.unwrap().into_inner();
     cluster.apply(leader, &replicated("web", 2)).await;
-    let mut second = None;
-    let start = loop {
-        match agent.next().await.unwrap() {
-            Message::Delta(delta) => {
-                let id = delta.upserts[0].instance_id.parse().unwrap();
-                second = Some(id);
-                agent.report(&[report(id, 1, InstancePhase::Running)]).await;
-            }
-            Message::StartLogs(start) if Some(start.instance_id.parse().unwrap()) == second => break start,
-            _ => {}
-        }
-    };
-    let pushed =
-        [v1::PushLogsRequest { stream_id: start.stream_id, lines: vec![line("new")], ..Default::default() }];
-    pusher.push_logs(tokio_stream::iter(pushed)).await.unwrap();
     let got = loop {
         let got = within_timeout("a line of the new instance", lines.message()).await.unwrap().unwrap();
-        // Logs were also requested for the first instance, but this agent does not serve them.
-        if got.error.is_empty() {
+        if got.instance_name == "web.2" {
             break got;
         }
     };
-    assert_eq!((got.line.as_ref(), got.instance_name.as_str()), (&b"new"[..], "web.2"));
+    assert_eq!(got.line, got.instance_id);
 
     let unasked = v1::PushLogsRequest { stream_id: "nobody".to_owned(), ..Default::default() };
     let status = pusher.push_logs(tokio_stream::iter([unasked])).await.unwrap_err();

@@ -26,7 +26,6 @@ impl From<&EndpointsUpdate> for v1::EndpointsUpdate {
             labels: update.labels.as_ref().map(|labels| v1::NodeLabels {
                 labels: labels.iter().map(|(label, value)| (label.clone(), value.clone())).collect(),
             }),
-            more: false,
         }
     }
 }
@@ -61,12 +60,6 @@ impl From<v1::EndpointsUpdate> for EndpointsUpdate {
 
 impl From<&ServiceEndpoints> for v1::ServiceEndpoints {
     fn from(service: &ServiceEndpoints) -> Self {
-        // An agent that lacked only the route for `/admin` would serve that path through the route for `/`.
-        let with_rules: Vec<_> = service.routes.iter().filter(|route| !route.rules.is_empty()).collect();
-        let for_old_agents = service
-            .routes
-            .iter()
-            .filter(|route| !with_rules.iter().any(|other| other.shares_host_with(route)));
         Self {
             service_id: service.service.to_string(),
             service_name: service.name.clone(),
@@ -77,13 +70,8 @@ impl From<&ServiceEndpoints> for v1::ServiceEndpoints {
             virtual_address: service.address.map(|address| address.to_string()).unwrap_or_default(),
             policy: Some((&service.policy).into()),
             ports: service.ports.iter().map(v1::BalancedPort::from).collect(),
-            routes: for_old_agents.map(v1::Route::from).collect(),
-            all_routes: service
-                .routes
-                .iter()
-                .filter(|_| !with_rules.is_empty())
-                .map(v1::Route::from)
-                .collect(),
+            routes: service.routes.iter().map(v1::Route::from).collect(),
+            all_routes: Vec::new(),
         }
     }
 }

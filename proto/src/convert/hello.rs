@@ -20,32 +20,17 @@ pub struct Hello {
     pub term: u64,
     pub description: NodeDescription,
     pub instances: Vec<InstanceReport>,
-    /// The agent can reassemble messages that are sent in parts.
-    pub joins_parts: bool,
     /// `None` = the agent does not support network updates.
     pub network: Option<NetworkStatus>,
     /// The owners of the other containers on the same engine.
     pub neighbours: Vec<(ClusterId, NodeId)>,
     /// The agent has no key of its own, and can join with the token of a Welcome.
     pub takes_token: bool,
-    /// The agent can pull images in advance, resolve tags and store pushed images.
-    pub runs_image_tasks: bool,
-    /// The agent can back up and restore volumes.
-    pub runs_volume_tasks: bool,
-    /// The agent supports the volume tasks and fields of version 0.3.
-    pub extended_volume_tasks: bool,
-    pub surveys_storage: bool,
-    pub serves_logs: bool,
-    pub moves_volumes: bool,
-    pub replicates_volumes: bool,
-    pub restores_missing_paths: bool,
 }
 
 mirror_checked! {
     Hello <=> v1::Hello {
-        node_id, incarnation, term, instances, joins_parts, network, takes_token, runs_image_tasks,
-        runs_volume_tasks, extended_volume_tasks, surveys_storage, serves_logs, moves_volumes, replicates_volumes,
-        restores_missing_paths,
+        node_id, incarnation, term, instances, network, takes_token,
     }
     to_wire(hello) {
         protocol: AGENT_PROTOCOL,
@@ -55,15 +40,22 @@ mirror_checked! {
         description: Some((&hello.description).into()),
         neighbours: hello.neighbours.iter().map(owner_to_wire).collect(),
         revision: 0,
-        routing_digest: None,
+        routing_digest: Some(Vec::new().into()),
         routing_shard_sums: [].into(),
-        scoped_routing: false,
+        // A leader of version 0.7 uses only the features that an agent announces.
+        scoped_routing: true,
+        joins_parts: true,
+        runs_image_tasks: true,
+        runs_volume_tasks: true,
+        extended_volume_tasks: true,
+        surveys_storage: true,
+        serves_logs: true,
+        moves_volumes: true,
+        replicates_volumes: true,
+        restores_missing_paths: true,
     }
     from_wire(wire) {
-        protocols: match (wire.oldest_protocol, wire.newest_protocol) {
-            (_, 0) => ProtocolRange { oldest: wire.protocol, newest: wire.protocol },
-            (oldest, newest) => ProtocolRange { oldest, newest },
-        },
+        protocols: ProtocolRange { oldest: wire.oldest_protocol, newest: wire.newest_protocol },
         cluster_id: match wire.cluster_id.as_str() {
             "" => None,
             text => Some(parse("cluster_id", text)?),

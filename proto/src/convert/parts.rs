@@ -41,22 +41,6 @@ impl InParts for v1::AssignmentSet {
     }
 }
 
-impl InParts for v1::EndpointsUpdate {
-    type Entry = v1::ServiceEndpoints;
-
-    fn entries(&mut self) -> &mut Vec<v1::ServiceEndpoints> {
-        &mut self.services
-    }
-
-    fn more(&mut self) -> &mut bool {
-        &mut self.more
-    }
-
-    fn generation(&self) -> u64 {
-        self.generation
-    }
-}
-
 /// Splits the message into parts of at most [`PART_BYTES`]. A smaller message is returned unchanged.
 pub fn cut<M: InParts>(mut message: M) -> Vec<M> {
     if message.encoded_len() <= PART_BYTES {

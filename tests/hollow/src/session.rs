@@ -172,6 +172,7 @@ impl HollowAgent {
             description: Some((&self.description).into()),
             instances: self.instances.reports().iter().map(Into::into).collect(),
             joins_parts: true,
+            moves_volumes: true,
             network: self.network.as_ref().map(Into::into),
             routing_digest: self.network.is_some().then(|| self.routing_digest.clone().into()),
             routing_shard_sums: self.shard_sums.clone(),

@@ -102,7 +102,7 @@ async fn a_malformed_session_does_not_affect_other_sessions() -> Result<()> {
     cluster.ready("web", 2).await?;
     let leader = cluster.leader().await?;
     let hello = |node_id: &str| v1::Hello {
-        protocol: skein_proto::ProtocolRange::FIRST,
+        protocol: skein_proto::AGENT_PROTOCOL,
         node_id: node_id.to_owned(),
         ..v1::Hello::default()
     };

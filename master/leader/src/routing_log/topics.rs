@@ -23,7 +23,7 @@ pub(super) type Audience = Arc<[u64]>;
 /// Entries that go to the same nodes. Updates list topics in this order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Topic {
-    /// The only topic of older agents, and of all agents unless networks are isolated.
+    /// The only topic of all agents, unless networks are isolated.
     Everything,
     /// What all other agents need.
     Common,

@@ -8,12 +8,16 @@ use skein_common::{
 };
 use skein_master_state::access::NODE_KEY_LIFE;
 
+/// Starts the reason of a node whose agent is too old. It is stored with the node, where the next leader finds it.
+pub(crate) const OLD_AGENT: &str = "its agent is older than version 0.7";
+pub(crate) const UPGRADE_AGENT: &str = "upgrade Skein on the node";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgentRejection {
     /// The agent has followed changes that the masters have lost. Their histories agree at most up to `common`.
     OutdatedMasters { common: Revision },
-    /// The agent was restored from a copy, and the masters' upgrade is not complete.
-    OutdatedAgent,
+    /// The agent is older than the oldest version that the masters support.
+    OldVersion,
     /// A new node wants the name, but has none of this node's containers or volumes.
     NameTaken,
     /// An unknown key may have come from the node. The caller is not authenticated, so this is only a hint.
@@ -37,6 +41,18 @@ impl AgentRejection {
         (is_due && (is_behind_nat || address.is_none())).then_some(Self::UnknownKey)
     }
 
+    /// Whether a leader holds the node because of [`Self::OldVersion`].
+    #[must_use]
+    pub fn is_held_for_version(node: &Node) -> bool {
+        node.liveness == Liveness::Unknown && node.liveness_reason.starts_with(OLD_AGENT)
+    }
+
+    /// Whether the node is held only while its agent retries, so that it fails over once its machine is gone.
+    #[must_use]
+    pub const fn needs_retries(self) -> bool {
+        matches!(self, Self::RenewedKey | Self::OldVersion)
+    }
+
     /// Amends the verdict on a node that misses heartbeats.
     pub(super) fn explain(self, node: &Node, verdict: Liveness) -> (Liveness, String) {
         let name = &node.description.name;
@@ -44,9 +60,7 @@ impl AgentRejection {
             Self::OutdatedMasters { .. } => "it runs changes that the masters have lost, as after restoring their snapshot: \
                 stop the masters, and on one run skein-master recover --outdated --data-dir /var/lib/skein/master"
                 .to_owned(),
-            Self::OutdatedAgent => "its agent was restored from a snapshot, and rejoins when the masters' upgrade is \
-                complete: see skein cluster status"
-                .to_owned(),
+            Self::OldVersion => format!("{OLD_AGENT}: {UPGRADE_AGENT}"),
             Self::NameTaken => format!(
                 "a new agent has its name but none of its data: if the machine was reinstalled, stop the services \
                  that must not start with empty volumes, then run skein node rm {name} --force"
@@ -61,7 +75,7 @@ impl AgentRejection {
             ),
         };
         // Its instances are running, so replacing them would duplicate them.
-        let is_held = matches!(self, Self::OutdatedMasters { .. } | Self::RenewedKey)
+        let is_held = matches!(self, Self::OutdatedMasters { .. } | Self::RenewedKey | Self::OldVersion)
             && node.liveness != Liveness::Down;
         (if is_held { Liveness::Unknown } else { verdict }, reason)
     }

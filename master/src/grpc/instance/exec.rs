@@ -22,7 +22,7 @@ use skein_common::{
     instance::{DesiredState, Instance, InstancePhase},
 };
 use skein_master_consensus::store::Store;
-use skein_master_state::{AgentCapability, ClusterState, authorization};
+use skein_master_state::{ClusterState, authorization};
 use skein_proto::{
     STDIN_PIECE, STDIN_WINDOW,
     v1::{
@@ -48,7 +48,6 @@ use crate::{
         forward_to_leader::{Forwarder, ServedBy},
         read,
     },
-    legacy,
     sessions::registry::{Mailbox, SessionRegistry},
     status::{CallError, ExecError},
     term_task_group::TermTaskGroup,
@@ -344,8 +343,7 @@ fn check_current(state: &ClusterState, instance: &Instance) -> Result<(), ExecEr
         return Ok(());
     }
     Err(ExecError::Refused(format!(
-        "the container of {} has an earlier definition: skein compose cp creates the current one, once all \
-         machines run 0.6",
+        "the container of {} has an earlier definition: skein compose cp creates the current one",
         state.instance_name(instance)
     )))
 }
@@ -366,20 +364,6 @@ fn running(state: &ClusterState, instance: Arc<Instance>) -> Result<Arc<Instance
     Err(ExecError::NotRunning { name: state.instance_name(&instance), phase }.into())
 }
 
-/// What the agent must support, and what it cannot do otherwise.
-const fn required_capability(start: &v1::ExecStart) -> Option<(AgentCapability, &'static str)> {
-    match start.connect_to {
-        Some(ConnectTo::Processes(_) | ConnectTo::Detached(_)) => {
-            Some((AgentCapability::ProcessControl, "list or detach processes: upgrade it to 0.5"))
-        }
-        Some(ConnectTo::Paused(_)) => {
-            Some((AgentCapability::Signals, "pause or unpause containers: upgrade it to 0.6"))
-        }
-        Some(ConnectTo::Signal(_)) => Some((AgentCapability::Signals, "send signals: upgrade it to 0.6")),
-        _ => None,
-    }
-}
-
 /// Waits until the command has started, then relays its streams in a leader task.
 async fn start_command(
     state: &ClusterState,
@@ -398,18 +382,6 @@ async fn start_command(
     let (program, connect_to) = (start.command.first(), start.connect_to.as_ref());
     tracing::info!(instance = name, node, program, ?connect_to, tty = start.tty, "exec requested");
     let mut agent = open(agents, &instance, &name, &node).await?;
-    if start.connect_to.is_some() && !agent.can_connect {
-        let why = format!(
-            "the agent on {node} does not support port forwarding: upgrade it to the masters' version"
-        );
-        return Err(ExecError::Refused(why).into());
-    }
-    if let Some((capability, problem)) = required_capability(&start)
-        && instance.node.and_then(|id| state.node(id)).is_some_and(|one| legacy::agent_lacks(one, capability))
-    {
-        let why = format!("the agent on {node} cannot {problem}");
-        return Err(ExecError::Refused(why).into());
-    }
     let message = Some(exec_request::Message::Start(start));
     let lost = || CallError::from(ExecError::Lost { peer: node.clone() });
     send(&agent.orders, v1::ExecRequest { message }).await.map_err(|_| lost())?;
@@ -486,7 +458,7 @@ struct Relay {
 impl Relay {
     /// Runs until the command exits, the caller or agent disconnects, or this master loses leadership.
     async fn run(self, tasks: TermTaskGroup) {
-        let Self { caller, mut requests, agent: AgentExec { mut said, orders, .. }, node } = self;
+        let Self { caller, mut requests, agent: AgentExec { mut said, orders }, node } = self;
         let credit = StdinCredit::default();
         let orders = ExecInputForwarder { queue: orders, credit: &credit };
         let last = tokio::select! {

@@ -231,7 +231,7 @@ async fn an_agent_receives_everything_while_networks_are_not_isolated() {
     let (web, mut agent) = (cluster.create(service(0, 6, None)), Agent::new(cluster.node("n1"), true));
     cluster.settle();
     agent.follow(&Leader::default().publish(&cluster.state)).await;
-    assert_eq!((agent.endpoints(web), agent.digest.len()), (6, 16), "the digest is that of 0.4");
+    assert_eq!((agent.endpoints(web), agent.digest.len()), (6, 16), "the digest is only the sum");
 }
 
 #[tokio::test]

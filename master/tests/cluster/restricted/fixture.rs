@@ -189,7 +189,7 @@ async fn run_agent(mut agent: ScriptedAgent, client: AgentServiceClient<Channel>
         tokio::select! {
             message = agent.next() => match message {
                 Ok(Message::StartVolumeTask(start)) => drop(tokio::spawn(serve_volumes(client.clone(), start.stream_id))),
-                Ok(Message::StartLogs(start)) => drop(tokio::spawn(serve_logs(client.clone(), start.stream_id))),
+                Ok(Message::StartLogs(start)) => drop(tokio::spawn(answer_logs(client.clone(), start))),
                 Ok(message) => complete_assignments(&mut agent, message).await,
                 Err(_) => return,
             },
@@ -204,9 +204,14 @@ fn heartbeat(store: &Store) -> session_request::Message {
     session_request::Message::Heartbeat(v1::Heartbeat { instances, ..Default::default() })
 }
 
-async fn serve_logs(mut client: AgentServiceClient<Channel>, stream_id: String) {
-    let push = v1::PushLogsRequest { stream_id, lines: vec![v1::LogLine::default()], ..Default::default() };
-    let _caller_may_be_gone = client.push_logs(tokio_stream::once(push)).await;
+async fn answer_logs(mut client: AgentServiceClient<Channel>, start: v1::StartLogs) -> Option<()> {
+    let v1::StartLogs { stream_id, task, .. } = start;
+    if matches!(task, Some(v1::start_logs::Task::Serve(_))) {
+        return crate::cluster::agent::serve_logs(client, stream_id).await;
+    }
+    let first = v1::PushLogsRequest { stream_id, lines: vec![v1::LogLine::default()], ..Default::default() };
+    let last = v1::PushLogsRequest { done: true, ..Default::default() };
+    client.push_logs(tokio_stream::iter([first, last])).await.ok().map(drop)
 }
 
 /// Reports the volumes and backups of both stacks, because an agent does not know the caller.

@@ -47,8 +47,8 @@ pub enum SimMessage {
     },
     HeartbeatAnswer(Option<MachineOrders>),
     Assign(AssignmentUpdate),
-    /// An update from the routing log also has the network view's changes, a digest and checksums.
-    Endpoints(EndpointsUpdate, Option<(NetworkUpdate, Vec<u8>, ShardSums)>),
+    /// An update from the routing log, with the network view's changes, a digest and checksums.
+    Endpoints(EndpointsUpdate, (NetworkUpdate, Vec<u8>, ShardSums)),
     /// The other side has closed the stream.
     Closed,
 }

@@ -35,7 +35,7 @@ pub(super) const MERGE_DELAY: MergeDelay = MergeDelay { first: SILENCE_LIMIT, ne
 type Senders = Arc<Mutex<BTreeMap<(String, u32), NodeId>>>;
 
 /// Sends the lines of all nodes in time order. With `previous`, the search only adds to the streams of the instances
-/// that still exist, and skips agents that are too old to have archives.
+/// that still exist.
 pub(super) fn start(
     state: &ClusterState,
     agents: &Arc<LogStreams>,
@@ -63,7 +63,6 @@ pub(super) fn start(
             node: node.id,
             is_down: node.liveness == Liveness::Down,
             is_released: released.contains(&node.id),
-            needs_only_archives: request.previous,
             senders: senders.clone(),
             caller,
         };
@@ -129,7 +128,6 @@ struct NodeSearch {
     is_down: bool,
     /// Its pool has copied its logs to another node.
     is_released: bool,
-    needs_only_archives: bool,
     senders: Senders,
     caller: mpsc::Sender<StreamLogsResponse>,
 }
@@ -140,8 +138,7 @@ impl NodeSearch {
             () = self.caller.closed() => {}
             relayed = self.relay(&start) => match relayed {
                 Ok(()) => {}
-                Err(LogTaskError::Unreachable(_) | LogTaskError::TooOld) if self.is_released => {}
-                Err(LogTaskError::TooOld) if self.needs_only_archives => {}
+                Err(LogTaskError::Unreachable(_)) if self.is_released => {}
                 Err(error) => {
                     let error = error.to_string();
                     let failure = StreamLogsResponse { node_name, error, ..Default::default() };

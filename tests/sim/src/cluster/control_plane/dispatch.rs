@@ -88,8 +88,8 @@ impl SimCluster {
     ) -> Option<()> {
         let leader = self.leader(master, epoch)?;
         let (state, books, session) = (&leader.state, &leader.books, leader.sessions.get_mut(&node)?);
-        let updates = if is_full {
-            session.sync.full_update(state, books)
+        let assignments = if is_full {
+            Some(session.sync.full_update(state, books))
         } else {
             session.sync.difference(state, books, mem::take(&mut session.news))
         };
@@ -101,14 +101,13 @@ impl SimCluster {
             self.send(
                 stream,
                 Direction::ToAgent,
-                SimMessage::Endpoints(endpoints, Some((network, step.digest, step.shard_sums))),
+                SimMessage::Endpoints(endpoints, (network, step.digest, step.shard_sums)),
             );
         }
-        if let Some(update) = updates.assignments {
+        if let Some(update) = assignments {
             self.check_stops(master, &update);
             self.send(stream, Direction::ToAgent, SimMessage::Assign(update));
         }
-        self.send(stream, Direction::ToAgent, SimMessage::Endpoints(updates.endpoints?, None));
         Some(())
     }
 

@@ -279,7 +279,7 @@ impl SimCluster {
         }
         self.record_node_contact(master, node, false);
         let Some(leader) = self.leader(master, epoch) else { return };
-        let sync = SessionSync::new(id, epoch.term, balances, digest);
+        let sync = SessionSync::new(id, epoch.term, digest.filter(|_| balances));
         let held = sync.with_removals(&leader.state, held);
         let session =
             SimSession { stream, sync, news: PendingNews::default(), busy: BTreeSet::new(), heard: now };

@@ -28,7 +28,7 @@ use crate::cluster::{
 const SILENT_LIMIT: u64 = 5_000;
 /// Maximum duration of a request.
 const LONGEST_REQUEST: u64 = 8_000;
-/// `n2` receives all routing data, like an agent of 0.4.
+/// `n2` receives all routing data, so that its whole view can be checked.
 const UNSCOPED_NODE: usize = 1;
 
 /// The balancer of one node.
@@ -66,9 +66,9 @@ impl SimBalancer {
 }
 
 impl SimCluster {
-    /// What an agent's Hello states; it cannot change before the Welcome. `n3` predates the routing log.
+    /// What an agent's Hello states; it cannot change before the Welcome.
     pub(in crate::cluster) fn routing_digest(&self, node: usize) -> Option<RoutingPosition> {
-        let agent = self.nodes[node].agent.as_ref().filter(|_| node != 2)?;
+        let agent = self.nodes[node].agent.as_ref()?;
         let (digest, sums) = (agent.balancer.digest.clone(), agent.balancer.shard_sums.clone());
         Some(RoutingPosition::new(self.nodes[node].id, digest, sums, node != UNSCOPED_NODE))
     }
@@ -96,12 +96,12 @@ impl SimCluster {
         life: u64,
         stream: StreamId,
         mut update: EndpointsUpdate,
-        log: Option<(NetworkUpdate, Vec<u8>, ShardSums)>,
+        (network, digest, sums): (NetworkUpdate, Vec<u8>, ShardSums),
     ) {
         let now = self.now;
         let Some(agent) = self.agent(node, life) else { return };
         let before = agent.balancer.endpoints();
-        let shards = log.as_ref().map(|(network, ..)| network.removed_shards()).unwrap_or_default();
+        let shards = network.removed_shards();
         let held = agent.balancer.table.services().map(|held| held.service);
         update.removals.extend(held.filter(|id| shards.contains(&Shard::of_service(*id))));
         let has_all_sums = update.from.unwrap_or(0) == 0;
@@ -112,12 +112,10 @@ impl SimCluster {
                 return self.send(stream, Direction::ToMaster, SimMessage::Resync);
             }
         }
-        if let Some((network, digest, sums)) = log {
-            agent.balancer.shard_sums.retain(|_, _| !has_all_sums);
-            agent.balancer.shard_sums.extend(sums);
-            agent.balancer.view.apply(network);
-            agent.balancer.digest = digest;
-        }
+        agent.balancer.shard_sums.retain(|_, _| !has_all_sums);
+        agent.balancer.shard_sums.extend(sums);
+        agent.balancer.view.apply(network);
+        agent.balancer.digest = digest;
         let after = agent.balancer.endpoints();
         for left in before.difference(&after) {
             if self.dice.percent(50) {
