@@ -1,37 +1,7 @@
-//! Fallbacks and checks for the clients, agents and masters of earlier releases.
-//!
-//! See `capability` in `skein-master-state` for what each release supports.
+//! Guards against requests of clients that do not know a part of the API.
 
-use skein_common::{
-    node::{Node, NodeDescription},
-    service::ServiceSpec,
-};
-use skein_master_state::{
-    AgentCapabilities, AgentCapability, Capability, ClusterState, CommandKind, Rejection,
-    command::Precondition,
-    storage::volume_tasks::{VolumeEffect, VolumeUpdate},
-    workloads::deployments::DeployStack,
-};
+use skein_master_state::{ClusterState, workloads::deployments::DeployStack};
 use skein_proto::v1;
-
-/// Whether the version of the node's agent rules out the capability.
-pub fn agent_lacks(node: &Node, capability: AgentCapability) -> bool {
-    !AgentCapabilities::of_version(&node.description.agent_version).supports(capability)
-}
-
-/// Agents before 0.4 would ignore these settings, and open a port that is meant to be closed.
-pub fn check_agents(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
-    let mut nodes = spec.has_project_settings().then(|| state.nodes()).into_iter().flatten();
-    let Some(node) = nodes.find(|node| agent_lacks(node, AgentCapability::ProjectSettings)) else {
-        return Ok(());
-    };
-    let NodeDescription { name, agent_version, .. } = &node.description;
-    let message = format!(
-        "service {} has settings that require version 0.4 on all nodes; {name} runs {agent_version}: upgrade or remove it",
-        spec.name
-    );
-    Err(Rejection::FailedPrecondition { message, precondition: Precondition::WrongMode })
-}
 
 /// Whether a client has read the files of a project as Swarm does.
 pub fn changes_dialect(state: &ClusterState, deploy: &DeployStack) -> bool {
@@ -52,19 +22,4 @@ pub fn keep_omitted_sections(config: &mut v1::ClusterConfig, state: &ClusterStat
     // Nor may it lift the cost limit.
     config.pools = config.pools.take().or(current.pools);
     config.entry_point = config.entry_point.take().or(current.entry_point);
-}
-
-/// A file that deployed with version 0.4, which ignored these flags, must also deploy during the upgrade.
-pub fn ignores_tmpfs_flags(state: &ClusterState, spec: &ServiceSpec) -> bool {
-    spec.container.has_tmpfs_flags() && !state.supports(Capability::TmpfsFlags)
-}
-
-/// Masters of version 0.2 apply only the effects on replicas. If the leader fails, the next one finds the stopped
-/// replicas without a task, and adopts them.
-pub fn replica_commands(update: VolumeUpdate) -> Vec<CommandKind> {
-    let command = |effect| match effect {
-        VolumeEffect::Replica(command) => Some(CommandKind::Volumes(command)),
-        _ => None,
-    };
-    update.effects.into_iter().filter_map(command).collect()
 }

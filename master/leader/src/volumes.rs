@@ -24,6 +24,7 @@ const IDLE: Duration = Duration::from_secs(10);
 /// `H`: the driver's handle of a call, which is dropped when the call is closed.
 #[derive(Debug)]
 pub struct VolumeLoop<H> {
+    /// The tasks that cannot be replicated, because some masters may run version 0.2.
     pub unreplicated: VolumeTasks,
     calls: BTreeMap<VolumeTaskId, AgentCall<H>>,
     /// The monotonic time and the revision at which no schedule was due.
@@ -54,7 +55,7 @@ impl<H> VolumeLoop<H> {
         now: Timestamp,
     ) -> VolumePlanner {
         VolumePlanner {
-            tasks: state.volume_tasks().clone(),
+            tasks: self.tasks(&state),
             state,
             agents,
             calls: self.calls.keys().copied().collect(),
@@ -62,9 +63,20 @@ impl<H> VolumeLoop<H> {
         }
     }
 
+    fn tasks(&self, state: &ClusterState) -> VolumeTasks {
+        let mut tasks = state.volume_tasks().clone();
+        if tasks.sequence == 0 {
+            return self.unreplicated.clone();
+        }
+        // The feature level was raised while these were running. Their next transition replicates them.
+        let own = self.unreplicated.active().filter(|task| state.volume_tasks().get(task.id).is_none());
+        own.for_each(|task| tasks.put(task.clone()));
+        tasks
+    }
+
     /// Must precede each decision, and follow each commit. Returns the current tasks.
     pub fn close_outdated_calls(&mut self, state: &ClusterState) -> VolumeTasks {
-        let tasks = state.volume_tasks().clone();
+        let tasks = self.tasks(state);
         self.calls.retain(|id, call| tasks.get(*id).is_some_and(|task| task.version == call.version));
         tasks
     }
@@ -94,8 +106,8 @@ impl<H> VolumeLoop<H> {
     /// How long to wait once there is no next transition, unless a call ends or a user acts.
     #[must_use]
     pub fn pause(&self, state: &ClusterState) -> Duration {
-        let is_waiting = state
-            .volume_tasks()
+        let is_waiting = self
+            .tasks(state)
             .active()
             .any(|task| matches!(task.step, TaskStep::Stopping | TaskStep::Starting));
         if is_waiting { BUSY_TICK } else { TICK }

@@ -12,7 +12,6 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::{NodeId, SessionId};
 use skein_master_leader::{dispatch::SessionNews, session::PendingNews};
-use skein_master_state::{AgentCapabilities, AgentCapability};
 use skein_proto::v1::{StartExec, StartImageTasks, StartLogs, StartVolumeTask};
 use tokio::sync::Notify;
 
@@ -32,7 +31,6 @@ pub struct Mailbox {
     pub session: SessionId,
     pub node: NodeId,
     pub incarnation: u64,
-    pub capabilities: AgentCapabilities,
     inbox: Mutex<Inbox>,
     wake: Notify,
 }
@@ -54,15 +52,7 @@ pub struct Inbox {
 impl Mailbox {
     #[must_use]
     pub fn new(session: SessionId, node: NodeId, incarnation: u64) -> Self {
-        let (inbox, wake) = (Mutex::default(), Notify::new());
-        let capabilities = AgentCapabilities::default()
-            .with(AgentCapability::VolumeTasks, true)
-            .with(AgentCapability::ExtendedVolumeTasks, true)
-            .with(AgentCapability::VolumeMoves, true)
-            .with(AgentCapability::ReplicatedVolumes, true)
-            .with(AgentCapability::MissingPathRestores, true)
-            .with(AgentCapability::StorageSurveys, true);
-        Self { session, node, incarnation, capabilities, inbox, wake }
+        Self { session, node, incarnation, inbox: Mutex::default(), wake: Notify::new() }
     }
 
     fn put(&self, write: impl FnOnce(&mut Inbox)) {

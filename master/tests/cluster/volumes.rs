@@ -417,6 +417,7 @@ async fn volume_copy_cleans_up_the_repository() {
     let (repository, channel) = (SharedFakeRepository::default(), channel(&master));
     agent(&master, 1, &repository).await;
     agent(&master, 2, &repository).await;
+    agent_as(&master, Hello { runs_volume_tasks: false, ..hello(3) }, &repository).await;
     let mut volumes = VolumeServiceClient::new(channel.clone());
     let refused = copy(&mut volumes, "n2", "new").await.unwrap_err();
     assert_eq!(reason(&refused), (Code::FailedPrecondition, "NO_REPOSITORY".to_owned()));
@@ -424,6 +425,8 @@ async fn volume_copy_cleans_up_the_repository() {
     set_location(&channel).await;
     set_password(&channel).await;
 
+    let refused = copy(&mut volumes, "n3", "new").await.unwrap_err();
+    assert!(refused.message().contains("the agent on n3 runs an older version"), "{refused}");
     let refused = copy(&mut volumes, "n2", "../new").await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
     let refused = copy(&mut volumes, "n2", "data").await.unwrap_err();
