@@ -12,7 +12,6 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::{NodeId, SessionId};
 use skein_master_leader::{dispatch::SessionNews, session::PendingNews};
-use skein_master_state::{AgentCapabilities, AgentCapability};
 use skein_proto::v1::{StartExec, StartImageTasks, StartLogs, StartVolumeTask};
 use tokio::sync::Notify;
 
@@ -32,7 +31,6 @@ pub struct Mailbox {
     pub session: SessionId,
     pub node: NodeId,
     pub incarnation: u64,
-    pub capabilities: AgentCapabilities,
     inbox: Mutex<Inbox>,
     wake: Notify,
 }
@@ -54,8 +52,7 @@ pub struct Inbox {
 impl Mailbox {
     #[must_use]
     pub fn new(session: SessionId, node: NodeId, incarnation: u64) -> Self {
-        let (inbox, wake) = (Mutex::default(), Notify::new());
-        Self { session, node, incarnation, capabilities: AgentCapabilities::default(), inbox, wake }
+        Self { session, node, incarnation, inbox: Mutex::default(), wake: Notify::new() }
     }
 
     fn put(&self, write: impl FnOnce(&mut Inbox)) {
@@ -84,11 +81,9 @@ impl Mailbox {
         self.request(|inbox| &mut inbox.execs, MAX_REQUESTS, start)
     }
 
-    /// Also returns `false` if the agent is too old.
     #[must_use]
     pub fn ask_image_tasks(&self, start: StartImageTasks) -> bool {
-        self.capabilities.supports(AgentCapability::ImageTasks)
-            && self.request(|inbox| &mut inbox.image_tasks, MAX_REQUESTS, start)
+        self.request(|inbox| &mut inbox.image_tasks, MAX_REQUESTS, start)
     }
 
     #[must_use]
@@ -161,7 +156,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Prompts a message from a node's agent. Agents before version 0.4 respond only with their next heartbeat.
+    /// Prompts a message from a node's agent.
     pub fn request_response(&self, node: NodeId) {
         if let Some(mailbox) = self.of(node) {
             mailbox.put(|inbox| inbox.wants_response = true);
