@@ -155,7 +155,7 @@ pub fn source(app: &App, file: &Path) -> Result<ComposeSource, Failure> {
     let name = if is_standard_input(file) { "standard input".to_owned() } else { file.display().to_string() };
     let bytes = files::read_argument(&app.folder, file, files::MAX_TEXT_BYTES);
     let text = bytes.map_err(|error| error.to_string());
-    let text = text.and_then(|bytes| encoding::decode(bytes).map_err(|error| error.to_string()));
+    let text = text.and_then(|bytes| encoding::decode(&bytes).map_err(|error| error.to_string()));
     text.map(|text| ComposeSource { name: name.clone(), text })
         .map_err(|error| Failure::Usage(format!("{name}: {error}")))
 }

@@ -14,7 +14,6 @@ use std::{collections::BTreeSet, io};
 
 use skein_common::{image::with_tag, service::Mount};
 use skein_compose::{ProjectPath, STACK_LABEL, Stack, StackService};
-use skein_master_state::{AgentCapabilities, AgentCapability};
 use skein_output::text::{bytes, printable};
 use skein_project_files::{PackCache, PackedFiles, WritableMount, lacks_ignored_content, pack_files};
 use tokio::task;
@@ -22,8 +21,8 @@ use tokio::task;
 pub use self::{
     external_networks::create_external_networks,
     home::{
-        HomeOptions, released_paths, remote_writes_notice, sent_versions, settle_home, tie_notice,
-        warn_of_snapshots, writes_in_place,
+        HomeOptions, SettledHome, released_paths, remote_writes_notice, sent_versions, settle_home,
+        tie_notice, warn_of_snapshots, writes_in_place,
     },
     path_checks::check_paths,
     project_images::{BuildWhen, images},
@@ -68,11 +67,6 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
         mounts.iter().filter(|mount| mount.storage().pins()).map(|mount| mount.source.clone()).collect();
     let nodes =
         if stack.paths.iter().any(|path| path.holds_data) { app.api.nodes().await? } else { Vec::new() };
-    if nodes.iter().filter_map(|node| node.description.as_ref()).any(|node| {
-        !AgentCapabilities::of_version(&node.agent_version).supports(AgentCapability::WritableProjectFiles)
-    }) {
-        stack.keep_files_outside_volumes(&deployed);
-    }
     let node =
         local_node::find(&nodes).and_then(|node| node.description.as_ref()).map(|node| node.name.as_str());
     for path in stack.paths.clone().into_iter().filter(|path| path.reference.is_none()) {

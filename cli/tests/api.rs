@@ -9,7 +9,6 @@ mod fake;
 mod guidance;
 mod metrics;
 mod output;
-mod plan;
 mod process;
 mod rebalance;
 mod reboots;
@@ -32,10 +31,6 @@ use skein_common::service::{ContainerSpec, ServiceMode, ServiceSpec};
 use skein_proto::v1;
 
 use self::fake::FakeClusterState;
-
-/// The fake masters are of version 0.3, so they cannot deploy a stack as a whole.
-const ONE_BY_ONE: &str = "the upgrade of the masters to 0.4 is not complete: updating the services one by one, \
-                          without history and without monitoring new ones\n";
 
 /// The output and the exit code of a command.
 #[derive(Debug, PartialEq, Eq)]

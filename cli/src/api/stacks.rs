@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use skein_proto::{convert::duration_to_wire, v1};
-use tonic::Code;
 
 use super::{ApiClient, missing, request_id, stacks};
 use crate::{failure::Failure, masters::RetrySafety};
@@ -35,53 +34,31 @@ impl ApiClient {
         call!(self, RetrySafety::Write, stacks.roll_back_stack(request), deployment)
     }
 
-    /// Does nothing unless all masters run 0.6.
     pub async fn create_containers(&self, stack: &str, service: &str) -> Result<(), Failure> {
         let (stack, services) = (stack.to_owned(), vec![service.to_owned()]);
         let request =
             v1::CreateContainersRequest { stack, services, request_id: request_id(), validate_only: false };
-        if_supported(call!(self, RetrySafety::Write, stacks.create_containers(request))).map(drop)
+        call!(self, RetrySafety::Write, stacks.create_containers(request)).map(drop)
     }
 
-    /// `None` = not all masters run 0.5, as for the next three calls.
-    pub async fn stop_stack(
-        &self,
-        request: v1::StopStackRequest,
-    ) -> Result<Option<Vec<v1::Service>>, Failure> {
+    pub async fn stop_stack(&self, request: v1::StopStackRequest) -> Result<Vec<v1::Service>, Failure> {
         let request = v1::StopStackRequest { request_id: request_id(), ..request };
-        if_supported(
-            call!(self, RetrySafety::Write, stacks.stop_stack(request)).map(|response| response.services),
-        )
+        call!(self, RetrySafety::Write, stacks.stop_stack(request)).map(|response| response.services)
     }
 
-    pub async fn start_stack(
-        &self,
-        request: v1::StartStackRequest,
-    ) -> Result<Option<Vec<v1::Service>>, Failure> {
+    pub async fn start_stack(&self, request: v1::StartStackRequest) -> Result<Vec<v1::Service>, Failure> {
         let request = v1::StartStackRequest { request_id: request_id(), ..request };
-        if_supported(
-            call!(self, RetrySafety::Write, stacks.start_stack(request)).map(|response| response.services),
-        )
+        call!(self, RetrySafety::Write, stacks.start_stack(request)).map(|response| response.services)
     }
 
-    pub async fn restart_stack(
-        &self,
-        request: v1::RestartStackRequest,
-    ) -> Result<Option<Vec<v1::Service>>, Failure> {
+    pub async fn restart_stack(&self, request: v1::RestartStackRequest) -> Result<Vec<v1::Service>, Failure> {
         let request = v1::RestartStackRequest { request_id: request_id(), ..request };
-        if_supported(
-            call!(self, RetrySafety::Write, stacks.restart_stack(request)).map(|response| response.services),
-        )
+        call!(self, RetrySafety::Write, stacks.restart_stack(request)).map(|response| response.services)
     }
 
-    pub async fn remove_stack(
-        &self,
-        request: v1::RemoveStackRequest,
-    ) -> Result<Option<Vec<v1::Service>>, Failure> {
+    pub async fn remove_stack(&self, request: v1::RemoveStackRequest) -> Result<Vec<v1::Service>, Failure> {
         let request = v1::RemoveStackRequest { request_id: request_id(), ..request };
-        if_supported(
-            call!(self, RetrySafety::Write, stacks.remove_stack(request)).map(|response| response.services),
-        )
+        call!(self, RetrySafety::Write, stacks.remove_stack(request)).map(|response| response.services)
     }
 
     pub async fn stack_removal(
@@ -128,16 +105,5 @@ impl ApiClient {
     pub async fn deployments(&self, stack: &str) -> Result<v1::ListDeploymentsResponse, Failure> {
         let request = v1::ListDeploymentsRequest { stack: stack.to_owned(), consistency: self.consistency };
         call!(self, RetrySafety::Read, stacks.list_deployments(request))
-    }
-}
-
-fn if_supported<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
-    match result {
-        Err(Failure::Refused(why))
-            if why.code == Code::Unimplemented || why.reason == "UPGRADE_INCOMPLETE" =>
-        {
-            Ok(None)
-        }
-        result => result.map(Some),
     }
 }

@@ -1,9 +1,8 @@
 //! Detects masters that would ignore or misread a part of a request.
 
-use skein_common::service::{ServiceNetworking, ServiceSpec};
+use skein_common::service::ServiceNetworking;
 use skein_compose::{Stack, StackService};
 use skein_master_state::{Capability, FeatureLevel, command::level_of_spec};
-use skein_proto::v1::StopStackRequest;
 
 use crate::{app::App, failure::Failure};
 
@@ -70,34 +69,6 @@ pub async fn require_entry_point(app: &App) -> Result<(), Failure> {
 /// call.
 pub async fn require_restore_options(app: &App) -> Result<(), Failure> {
     app.api.volume_tasks().await.map(drop)
-}
-
-/// Older masters would ignore a deployment's `stopped` and `stop_timeout`, and start the services.
-pub async fn require_stop_controls(app: &App, stack: &str) -> Result<(), Failure> {
-    if !can_stop_services(app, stack).await? {
-        return Err(Failure::Failed(
-            "deploying a stopped service or with --timeout requires all masters to run 0.5\nnext: skein cluster status"
-                .to_owned(),
-        ));
-    }
-    Ok(())
-}
-
-/// Masters of version 0.4 cannot deploy a stopped service.
-pub async fn can_defer_steps(app: &App, spec: &ServiceSpec) -> Result<bool, Failure> {
-    let is_supported = can_stop_services(app, spec.stack()).await?;
-    if !is_supported {
-        app.terminal.print_stderr(&format!(
-            "warning: until all masters run 0.5, this also runs the pre_start steps of {}",
-            spec.name
-        ));
-    }
-    Ok(is_supported)
-}
-
-async fn can_stop_services(app: &App, stack: &str) -> Result<bool, Failure> {
-    let probe = StopStackRequest { stack: stack.to_owned(), validate_only: true, ..Default::default() };
-    Ok(app.api.stop_stack(probe).await?.is_some())
 }
 
 /// Masters before version 0.5 select nothing for a followed schedule, or for a replica of a global service.

@@ -31,9 +31,7 @@ pub(super) async fn find(app: &App, stack: &Stack, new: &[&ProjectPath]) -> Resu
         is_deployed |= !app.api.services(&[(STACK_LABEL, name)]).await?.is_empty();
     }
     let volumes: Vec<_> = match app.api.volumes().await {
-        Err(Failure::Refused(why)) if matches!(why.code, Code::PermissionDenied | Code::Unimplemented) => {
-            Vec::new()
-        }
+        Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => Vec::new(),
         // The data at a home follows a rename, but two stacks must not use it.
         listed => listed?
             .volumes

@@ -117,9 +117,7 @@ pub(super) async fn other_installations(app: &App, stack: &Stack) -> Result<Vec<
 
 async fn visible_volumes(app: &App) -> Result<Vec<Volume>, Failure> {
     match app.api.volumes().await {
-        Err(Failure::Refused(why)) if matches!(why.code, Code::PermissionDenied | Code::Unimplemented) => {
-            Ok(Vec::new())
-        }
+        Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => Ok(Vec::new()),
         listed => Ok(listed?.volumes),
     }
 }

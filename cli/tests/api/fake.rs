@@ -9,6 +9,7 @@ mod exec;
 mod instance;
 mod metrics;
 mod service;
+mod stack;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -24,7 +25,8 @@ use skein_proto::v1::{
     event_service_server::EventServiceServer, instance_service_server::InstanceServiceServer,
     metrics_service_server::MetricsServiceServer, node_service_server::NodeServiceServer,
     secret_service_server::SecretServiceServer, service_service_server::ServiceServiceServer,
-    usage_service_server::UsageServiceServer, volume_service_server::VolumeServiceServer,
+    stack_service_server::StackServiceServer, usage_service_server::UsageServiceServer,
+    volume_service_server::VolumeServiceServer,
 };
 use tokio::{
     net::{TcpListener, UnixListener},
@@ -54,7 +56,6 @@ pub struct FakeClusterState {
     pub status: v1::GetStatusResponse,
     pub config: v1::GetClusterConfigResponse,
     pub rebalance: v1::RebalanceResponse,
-    pub plan: v1::PlanServicesResponse,
     pub balance: Vec<v1::PortBalance>,
     /// Results by expression. Other expressions have an empty result.
     pub figures: HashMap<String, v1::QueryMetricsResponse>,
@@ -77,14 +78,10 @@ pub struct FakeClusterState {
     pub users: Vec<v1::User>,
     /// Secrets by name, with their content.
     pub secrets: BTreeMap<String, (v1::Secret, Vec<u8>)>,
-    /// Whether `defer_rollout` is supported, as it is since version 0.3.
-    pub defers_rollouts: bool,
     /// The chunks of a streamed backup. After an empty chunk the stream stays open.
     pub backup: Vec<Vec<u8>>,
     pub backups: v1::ListBackupsResponse,
     pub recovery: v1::GetRecoveryResponse,
-    /// Name and etag of each service that was applied.
-    pub applied_at: Vec<(String, String)>,
     /// What was copied into containers, by path.
     pub archives: HashMap<String, Vec<u8>>,
     pub calls: Vec<RecordedCall>,
@@ -126,6 +123,7 @@ fn router(name: &str, world: &Arc<Mutex<FakeClusterState>>) -> Router {
     Server::builder()
         .add_service(ServiceServiceServer::new(fake.clone()))
         .add_service(InstanceServiceServer::new(fake.clone()))
+        .add_service(StackServiceServer::new(fake.clone()))
         .add_service(NodeServiceServer::new(fake.clone()))
         .add_service(EventServiceServer::new(fake.clone()))
         .add_service(BalanceServiceServer::new(fake.clone()))

@@ -70,20 +70,6 @@ async fn the_help_starts_with_the_common_commands() {
     assert!(out.contains("rollback") && !out.contains("Common commands"), "{out}");
 }
 
-/// A command that changes something completes its work after the first line of output.
-#[tokio::test]
-async fn write_command_completes_after_stdout_closes() {
-    let world = world();
-    let a = serve("a", &world).await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("compose.yaml");
-    std::fs::write(&file, "services: { web: { image: a }, db: { image: a }, cache: { image: a } }").unwrap();
-    let line = format!("--master {a} apply -f {} --name shop --detach", file.display());
-    let (code, _, said) = run(line, false, &[]).await;
-    assert_eq!((code, said.as_str()), (0, super::ONE_BY_ONE));
-    assert_eq!(world.lock().unwrap().services.len(), 3);
-}
-
 #[tokio::test]
 async fn shells_complete_names() {
     let world = world();

@@ -173,36 +173,6 @@ async fn rejections_show_the_reason_and_the_next_command() {
 }
 
 #[tokio::test]
-async fn violations_are_shown_at_their_source_position() {
-    let world = world();
-    let a = serve("a", &world).await;
-    let folder = tempfile::tempdir().unwrap();
-    let text =
-        "services:\n  web:\n    image: nginx\n    ports:\n      - '80:80'\n  db:\n    image: postgres\n";
-    std::fs::write(folder.path().join("compose.yaml"), text).unwrap();
-    world.lock().unwrap().refusals.insert(
-        "validate_service",
-        VecDeque::from([
-            fake::violations(&[
-                ("spec.ports[0].published_port", "80 is taken by another service"),
-                ("spec.container.image", "not allowed"),
-            ]),
-            fake::violations(&[("spec.name", "reserved")]),
-        ]),
-    );
-    let ended =
-        skein_in(folder.path(), &[&a], "apply -f compose.yaml --name shop", std::future::pending()).await;
-    assert_eq!(ended.code, 64);
-    assert_eq!(
-        ended.err,
-        "compose.yaml:5:9: services.web.ports[0]: 80 is taken by another service\n\
-         compose.yaml:3:12: services.web.image: not allowed\n\
-         compose.yaml:6:3: services.db: reserved\n"
-    );
-    assert!(world.lock().unwrap().keys("apply_service").is_empty());
-}
-
-#[tokio::test]
 async fn usage_errors_exit_with_64() {
     for line in ["servce ls", "service scale web", "node ls -o xml", "apply -f /no/such/file.yaml"] {
         let ended = skein(&["127.0.0.1:1"], line).await;

@@ -1,6 +1,6 @@
-//! Tests watches that break or flood, and deployments to masters of version 0.3.
+//! Tests watches that break or flood.
 //!
-//! See `compose/deployments.rs` in `tests/tests/integration` for deployments to current masters.
+//! See `compose/deployments.rs` in `tests/tests/integration` for deployments.
 
 use std::{collections::VecDeque, os::unix::process::CommandExt as _, time::Duration};
 
@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use super::{
     add_service, command,
     fake::{changed, serve, snapshot, status, synced},
-    instance, output_of, service, skein, skein_in, world,
+    instance, output_of, service, skein, world,
 };
 
 #[tokio::test]
@@ -134,60 +134,6 @@ async fn a_start_is_not_judged_by_a_watch_that_lags_behind_the_service() {
 }
 
 #[tokio::test]
-async fn an_old_master_removes_a_stack_service_by_service() {
-    let world = world();
-    add_service(&world, service("shop_web", 1));
-    add_service(&world, service("shop_db", 1));
-    add_service(&world, service("other_web", 1));
-    let a = serve("a", &world).await;
-    let ended = skein(&[&a], "stack rm shop").await;
-    assert_eq!(ended.code, 0, "{}", ended.err);
-    assert_eq!(ended.out, "shop_db being removed\nshop_web being removed\n");
-    assert_eq!(world.lock().unwrap().services.keys().collect::<Vec<_>>(), ["other_web"]);
-    let ended = skein(&[&a], "stack rm shop").await;
-    assert_eq!(
-        (ended.code, ended.err.as_str()),
-        (1, "skein: stack shop does not exist\nnext: skein stack ls\n")
-    );
-}
-
-#[tokio::test]
-async fn an_old_master_is_pruned_only_with_the_flag() {
-    let world = world();
-    add_service(&world, service("shop_old", 1));
-    add_service(&world, service("shop_web", 1));
-    add_service(&world, service("other_web", 1));
-    let a = serve("a", &world).await;
-    let directory = tempfile::tempdir().unwrap();
-    let text = "name: shop\nservices:\n  web:\n    image: nginx\n    deploy: {replicas: 0}\n  new:\n    image: \
-                nginx\n    deploy: {replicas: 0}\n";
-    std::fs::write(directory.path().join("compose.yaml"), text).unwrap();
-    let run = async |line: &str| skein_in(directory.path(), &[&a], line, std::future::pending()).await;
-    let ended = run("apply -f compose.yaml --prune --dry-run").await;
-    assert_eq!(
-        ended.out,
-        "shop_web would be updated\nshop_new would be created\nshop_old would be removed\n"
-    );
-    assert_eq!(world.lock().unwrap().services.len(), 3);
-    let ended = run("apply -f compose.yaml").await;
-    assert_eq!(
-        (ended.code, ended.out.as_str()),
-        (0, "shop_web updated\nshop_new created\n"),
-        "{}",
-        ended.err
-    );
-    assert_eq!(
-        ended.err.replace(super::ONE_BY_ONE, ""),
-        "shop_web: this changes the number of instances from 1 to 0\nshop_web 0/0 ready\nshop_new 0/0 ready\n"
-    );
-    let ended = run("stack deploy -c compose.yaml shop --prune -o name").await;
-    assert_eq!((ended.code, ended.out.as_str()), (0, "shop_web\nshop_new\nshop_old\n"), "{}", ended.err);
-    let mut left: Vec<String> = world.lock().unwrap().services.keys().cloned().collect();
-    left.sort();
-    assert_eq!(left, ["other_web", "shop_new", "shop_web"]);
-}
-
-#[tokio::test]
 async fn update_applies_to_the_latest_spec() {
     let world = world();
     let mut known = service("shop_web", 1);
@@ -202,22 +148,4 @@ async fn update_applies_to_the_latest_spec() {
     assert_eq!(world.keys("update_service"), ["id-shop_web etag 7", "id-shop_web etag 7"]);
     let container = world.services["shop_web"].spec.clone().unwrap().container.unwrap();
     assert_eq!((container.image.as_str(), container.environment["A"].as_str()), ("nginx:2", "1"));
-}
-
-/// The masters delay services that wait for others. The command only sends their dependencies.
-#[tokio::test]
-async fn dependencies_are_sent_to_the_masters() {
-    let world = world();
-    let a = serve("a", &world).await;
-    let directory = tempfile::tempdir().unwrap();
-    let text = "name: shop\nservices:\n  web: { image: x, depends_on: { db: { condition: service_healthy } } }\n  db: { \
-                image: x, deploy: { replicas: 1 } }\n";
-    std::fs::write(directory.path().join("compose.yaml"), text).unwrap();
-    let run = async |line: &str| skein_in(directory.path(), &[&a], line, std::future::pending()).await;
-    let ended = run("apply -f compose.yaml --wait-timeout 2s").await;
-    assert_eq!((ended.code, ended.out.as_str()), (2, "shop_db created\nshop_web created\n"), "{}", ended.err);
-    assert!(ended.err.contains("timed out: shop_db 0/1 ready"), "{}", ended.err);
-    let spec = world.lock().unwrap().services["shop_web"].spec.clone().unwrap();
-    let condition = v1::DependencyCondition::Healthy.into();
-    assert_eq!(spec.depends_on, [v1::Dependency { service: "shop_db".to_owned(), condition }]);
 }

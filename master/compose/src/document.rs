@@ -128,7 +128,7 @@ impl Loader<'_> {
         }
         let full = paths::normalize(&self.input.folder.join(path));
         let bytes = (self.input.read_file)(&full).map_err(|error| error.to_string());
-        let text = bytes.and_then(|bytes| encoding::decode(bytes).map_err(|error| error.to_string()));
+        let text = bytes.and_then(|bytes| encoding::decode(&bytes).map_err(|error| error.to_string()));
         text.map_err(|reason| {
             field.error(self.report, format!("failed to read {}: {reason}", full.display()));
         })

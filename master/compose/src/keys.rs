@@ -539,7 +539,7 @@ pub fn support(keys: KeyTable, key: &str) -> Option<KeySupport> {
     keys.iter().find(|(name, _)| *name == key).map(|(_, support)| *support)
 }
 
-pub fn is_without_effect(node: &YamlNode) -> bool {
+fn is_without_effect(node: &YamlNode) -> bool {
     match &node.value {
         YamlValue::List(items) => items.is_empty(),
         YamlValue::Map(entries) => entries.is_empty(),

@@ -123,7 +123,9 @@ pub fn read(
     }
     volumes::request_replication(&mut spec, around.volumes);
     ports::limit_to_loopback(&loopback, &mut spec);
-    spec.labels.extend((!ranges.is_empty()).then(|| (REPLICA_PORTS_LABEL.to_owned(), ranges.join(","))));
+    spec.labels.extend(
+        (!ranges.is_empty()).then(|| (REPLICA_PORTS_LABEL.to_owned(), Vec::from_iter(ranges).join(","))),
+    );
     if report.errors() == errors_before {
         report_violations(&spec, &origins, report);
     }
@@ -141,8 +143,6 @@ pub fn read(
         roles,
         private_ports,
         unnumbered_ports: unnumbered,
-        inherited_overrides: environment::inherited_overrides(&section),
-        volumes_from: Vec::new(),
         has_default_restart: section.get("restart").is_none() && !has_restart_policy(&section),
         origins,
     })

@@ -9,7 +9,6 @@ pub mod free_ports;
 pub mod home;
 mod ignored_subnets;
 pub mod image_pins;
-mod legacy;
 pub mod preparation;
 pub(crate) mod print;
 pub(crate) mod project_paths;
@@ -73,8 +72,6 @@ pub struct Stack {
     pub(crate) external: Vec<String>,
     /// The paths in the file and the names of `configs` and `secrets`, including those that a deployment withholds.
     defined: Vec<(String, String)>,
-    /// The keys of the service and the config for each script that is executable without a `mode`.
-    scripts: Vec<(String, String)>,
     /// The project's files and directories that services mount.
     pub paths: Vec<ProjectPath>,
     /// Those that only the services of inactive profiles mount. They are not sent.
@@ -172,14 +169,13 @@ pub(crate) fn read_as(
         }
         let inactive = profiles::select(&mut document, options, &variables, &mut report);
         label_files::inline(&mut document, &file_context(input, &variables), &mut report);
-        let scripts = if variables.is_project {
-            local_files::keep_scripts_executable(&mut document, &file_context(input, &variables))
+        if variables.is_project {
+            local_files::keep_scripts_executable(&mut document, &file_context(input, &variables));
         } else {
             local_files::send(&mut document, &file_context(input, &variables), &mut report);
-            Vec::new()
-        };
+        }
         let files = report.files().to_vec();
-        Some(Stack { scripts, files, ..read_into(input, document, &inactive, &variables, &mut report)? })
+        Some(Stack { files, ..read_into(input, document, &inactive, &variables, &mut report)? })
     });
     match stack.as_mut().filter(|stack| stack.is_project) {
         Some(stack) => stack.check_selected(options, &mut report),

@@ -5,11 +5,13 @@ mod deployments;
 mod docker_compose;
 mod docker_habits;
 mod instance_names;
+mod large_stacks;
 mod outcomes;
 mod preparation;
 mod readiness;
 mod renewal;
 mod restarts;
+mod stack_commands;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Output, time::Duration};
 

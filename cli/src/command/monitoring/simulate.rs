@@ -54,7 +54,7 @@ impl InputFile {
         let bytes = files::read(path, MAX_BYTES)
             .and_then(decompress)
             .map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
-        let text = encoding::decode(bytes).map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
+        let text = encoding::decode(&bytes).map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
         Ok(Self { name, text })
     }
 

@@ -3,13 +3,13 @@
 //! Invariant: the masters commit the whole stack or nothing, and decide the outcome. The
 //! output reports any change made with other commands that the file reverts.
 
+mod effects;
 pub mod files;
 mod https;
 mod options;
-mod order;
-pub mod per_service;
 mod preparation;
 mod reverted;
+mod size_limit;
 pub mod transaction;
 
 use std::{collections::HashMap, mem::discriminant, path::PathBuf};
@@ -18,19 +18,16 @@ use clap_complete::ArgValueCompleter;
 use skein_common::service::ServiceSpec;
 use skein_compose::{Stack, StackService};
 use skein_output::service::name;
-use skein_proto::{
-    convert::duration_to_wire,
-    v1::{self, Deployment, Service},
-};
+use skein_proto::v1::{self, Deployment, Service};
 
+use self::reverted::report_reverted_changes;
 pub use self::{
     options::DeploymentOptions,
-    preparation::{adapt, used_ports},
+    preparation::{PreparationOptions, Prepared, prepare, used_ports},
 };
-use self::{reverted::report_reverted_changes, transaction::Submission};
 use crate::{
     app::App, command::monitoring::explain::availability, completion, compose_files, failure::Failure,
-    images, legacy::capabilities, progress::deployment, transfer,
+    images, progress::deployment, transfer,
 };
 
 /// Deploy a stack as stack deploy does, with an optional name
@@ -81,19 +78,15 @@ pub async fn deploy(
 ) -> Result<(), Failure> {
     let mut stack =
         Box::pin(compose_files::read_in_deployed_dialect(app, files, stack, &options.profiles)).await?;
-    let known = adapt(app, &mut stack).await?;
-    let flags = transfer::HomeOptions { accepts_change: options.accept_storage_change, ..Default::default() };
-    let home = Box::pin(transfer::settle_home(app, &mut stack, &known, flags)).await?;
-    Box::pin(transfer::check_paths(app, &stack, &known, options.prune, options.accept_storage_change))
-        .await?;
-    if options.dry_run {
-        Box::pin(transfer::preview_files(app, &mut stack)).await?;
-    } else {
-        Box::pin(transfer::files(app, &mut stack)).await?;
-    }
-    home.keep_unchanged(&mut stack);
-    Box::pin(home.report(app, &stack)).await?;
-    Box::pin(prepare_images(app, &mut stack, &known, options)).await?;
+    let preparation = PreparationOptions {
+        home: transfer::HomeOptions { accepts_change: options.accept_storage_change, ..Default::default() },
+        deploys: true,
+        prune: options.prune,
+        dry_run: options.dry_run,
+    };
+    let images =
+        async |stack: &mut Stack, known: &[Service]| prepare_images(app, stack, known, options).await;
+    let known = Box::pin(prepare(app, &mut stack, preparation, images)).await?.known;
     let Some(started) = Box::pin(start(app, &stack, &known, options, None)).await? else { return Ok(()) };
     wait(app, &stack, &started, options).await?;
     if !options.wait.detach {
@@ -113,34 +106,12 @@ pub(super) async fn start(
     if !options.dry_run {
         https::agree_to_terms(app, stack, options.acme_agree).await?;
     }
-    let controls_stops = !options.stopped.is_empty() || options.stop_timeout.is_some();
-    if controls_stops {
-        capabilities::require_stop_controls(app, &stack.name).await?;
-    }
     let renews = renewal.is_some();
-    let mut request = v1::DeployStackRequest {
-        renewal,
-        prune: options.prune,
-        stopped: options.stopped.clone(),
-        stop_timeout: options.stop_timeout.map(duration_to_wire),
-        accept_storage_change: options.accept_storage_change,
-        message: options.message.clone(),
-        rollback_on_failure: options.rollback_on_failure,
-        monitor: options.wait_monitor.map(duration_to_wire),
-        plan_etag: options.plan_etag.clone(),
-        validate_only: options.dry_run,
-        ..Default::default()
-    };
+    let mut request = options.request(renewal);
     if options.if_unchanged {
         request.plan_etag = Box::pin(transaction::etag_of(app, stack, known, request.clone())).await?;
     }
-    let response = match Box::pin(transaction::submit(app, stack, request)).await? {
-        Submission::Accepted(response) => response,
-        Submission::Unsupported(why) if controls_stops || renews => return Err(Failure::Failed(why)),
-        Submission::Unsupported(why) => {
-            return Box::pin(per_service::deploy(app, stack, known, options, &why)).await.map(|()| None);
-        }
-    };
+    let response = Box::pin(transaction::submit(app, stack, request)).await?;
     let mut started = response.deployment.unwrap_or_default();
     let (recreated, known): (Vec<_>, Vec<_>) = known.iter().cloned().partition(|old| {
         renews && response.services.iter().any(|new| name(new) == name(old) && is_recreation(old, new))
@@ -247,6 +218,9 @@ fn print_changes(
             (Some(change), Some(service)) if !is_dry_run => app.print_done(service, &change)?,
             (Some(change), _) => app.report(&format!("{change}\n"))?,
             (None, _) => {}
+        }
+        if let Some((before, after)) = known.iter().find(|one| name(one) == deployed.name).zip(service) {
+            effects::report(app, before, after);
         }
     }
     Ok(())

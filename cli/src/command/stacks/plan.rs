@@ -3,23 +3,20 @@
 //! Invariant: the command only reads and validates. Exit codes: 0 no changes, 1 changes, 2 failed.
 
 mod changes;
-mod per_service;
 
 use std::path::PathBuf;
 
 use clap_complete::ArgValueCompleter;
 use serde_json::{Value, json};
+use skein_compose::Stack;
 use skein_output::{
     self as output, OutputFormat,
     service::{is_run, name},
 };
 use skein_proto::v1::{DeployStackRequest, PlannedChange, PlannedInstance, Service};
 
-use self::changes::{PlanAction, ServicePlan, StackPlan, attach, note_omitted, spec};
-use super::apply::{
-    self,
-    transaction::{self, Submission},
-};
+use self::changes::{PlanAction, ServicePlan, StackPlan, attach, note_omitted};
+use super::apply::{self, PreparationOptions, transaction};
 use crate::{
     app::App,
     completion, compose_files,
@@ -80,28 +77,25 @@ async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
         &args.profiles,
     ))
     .await?;
-    let known = apply::adapt(app, &mut stack).await?;
-    let flags = transfer::HomeOptions { accepts_change: true, ..Default::default() };
-    let home = Box::pin(transfer::settle_home(app, &mut stack, &known, flags)).await?;
-    Box::pin(transfer::preview_files(app, &mut stack)).await?;
-    home.keep_unchanged(&mut stack);
-    images::pin_stack(app, &mut stack, &known, args.resolve, false).await?;
+    let home = transfer::HomeOptions { accepts_change: true, ..Default::default() };
+    let options = PreparationOptions { home, dry_run: true, ..Default::default() };
+    let images = async |stack: &mut Stack, known: &[Service]| {
+        images::pin_stack(app, stack, known, args.resolve, false).await
+    };
+    let known = Box::pin(apply::prepare(app, &mut stack, options, images)).await?.known;
     let request = DeployStackRequest {
         prune: args.prune,
         predict_instances: true,
         validate_only: true,
         ..Default::default()
     };
-    let response = match Box::pin(transaction::submit(app, &stack, request)).await? {
-        Submission::Accepted(response) => response,
-        Submission::Unsupported(_) => return Box::pin(per_service::plan(app, &stack, args.prune)).await,
-    };
+    let response = Box::pin(transaction::submit(app, &stack, request)).await?;
     let compare = |planned: &Service| {
         let name = name(planned).to_owned();
         match known.iter().find(|known| known.id == planned.id && !known.deleting) {
             None => ServicePlan::new(name, PlanAction::Create),
             Some(_) if planned.deleting => ServicePlan::new(name, PlanAction::Remove),
-            Some(known) => ServicePlan::of_update(known, planned, &spec(planned)),
+            Some(known) => ServicePlan::of_update(known, planned),
         }
     };
     let mut steps: Vec<_> = response.services.iter().map(compare).collect();

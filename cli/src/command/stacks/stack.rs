@@ -14,7 +14,7 @@ use skein_output::{
 };
 use skein_proto::v1::{Instance, RemoveStackRequest, Service, stream_logs_request::Source};
 
-pub(super) use self::removal::{remove_services, remove_stack};
+pub(super) use self::removal::remove_stack;
 use super::apply;
 use crate::{
     app::App,
@@ -209,12 +209,12 @@ async fn instances(app: &App, stack: &str) -> Result<Vec<Instance>, Failure> {
 }
 
 async fn remove(app: &App, args: &RmArgs) -> Result<(), Failure> {
-    let mut found = Vec::new();
+    // A mistyped name fails the command before it removes any stack.
     for stack in &args.names {
-        found.push((stack.clone(), services(app, stack).await?));
+        services(app, stack).await?;
     }
-    for (stack, services) in found {
-        remove_stack(app, RemoveStackRequest { stack, ..Default::default() }, &services, &args.wait).await?;
+    for stack in args.names.iter().cloned() {
+        remove_stack(app, RemoveStackRequest { stack, ..Default::default() }, &args.wait).await?;
     }
     Ok(())
 }

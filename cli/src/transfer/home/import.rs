@@ -98,10 +98,7 @@ impl SettledHome {
                 live: true,
                 ..Default::default()
             };
-            match app.api.move_data(request).await {
-                Err(failure) if failure.lacks_operations() => break,
-                started => progress::moves::follow(app, started?).await?,
-            }
+            progress::moves::follow(app, app.api.move_data(request).await?).await?;
             has_moved = true;
         }
         Ok(has_moved)
@@ -116,7 +113,7 @@ impl SettledHome {
         let Some(home) = &self.here else {
             let obstacle = Some(self.facts.cluster.obstacle.as_str()).filter(|text| !text.is_empty());
             return Err(refusal(
-                obstacle.unwrap_or("this computer is not a node of a cluster of version 0.6"),
+                obstacle.unwrap_or("this computer is not a node of the cluster"),
                 "skein node ls",
             ));
         };
@@ -170,7 +167,7 @@ impl SettledHome {
         let imported: Vec<_> = self.uses.iter().filter(|(_, how)| *how == PathUse::Import).collect();
         if !(imported.is_empty() || self.deployed.is_empty()) {
             let request = StopStackRequest { stack: stack.name.clone(), ..Default::default() };
-            let stopped = app.api.stop_stack(request).await?.unwrap_or_default();
+            let stopped = app.api.stop_stack(request).await?;
             progress::wait(app, stopped.iter().map(WaitGoal::running).collect(), &WaitArgs::default())
                 .await?;
         }

@@ -41,45 +41,16 @@ impl ServiceService for FakeMasterServer {
 
     async fn plan_services(
         &self,
-        request: Request<v1::PlanServicesRequest>,
+        _: Request<v1::PlanServicesRequest>,
     ) -> FakeResult<v1::PlanServicesResponse> {
-        let request = request.into_inner();
-        let world = self.call("plan_services", &request.plan_etag)?;
-        let known = request.specs.iter().filter(|spec| world.services.contains_key(&spec.name));
-        Ok(Response::new(v1::PlanServicesResponse {
-            etags: known.map(|spec| (spec.name.clone(), "3".to_owned())).collect(),
-            ..world.plan.clone()
-        }))
+        Err(Status::unimplemented("plan_services"))
     }
 
     async fn apply_service(
         &self,
-        request: Request<v1::ApplyServiceRequest>,
+        _: Request<v1::ApplyServiceRequest>,
     ) -> FakeResult<v1::ApplyServiceResponse> {
-        let request = request.into_inner();
-        let method = if request.validate_only { "validate_service" } else { "apply_service" };
-        let mut world = self.call(method, &request.request_id)?;
-        let spec = request.spec.unwrap_or_default();
-        let known = world.services.contains_key(&spec.name);
-        let service = v1::Service {
-            id: format!("id-{}", spec.name),
-            spec: Some(spec.clone()),
-            generation: 1,
-            ..Default::default()
-        };
-        if !request.validate_only {
-            world.applied_at.push((spec.name.clone(), request.etag));
-            world.services.insert(spec.name, service.clone());
-        }
-        let result = if known { v1::ApplyResult::Updated } else { v1::ApplyResult::Created };
-        let never = service.spec.iter().flat_map(|spec| &spec.placement).any(|p| !p.constraints.is_empty());
-        let warnings =
-            if never { vec!["spec.placement.constraints[0]: no node is it".to_owned()] } else { Vec::new() };
-        Ok(Response::new(v1::ApplyServiceResponse {
-            service: Some(service),
-            result: result.into(),
-            warnings,
-        }))
+        Err(Status::unimplemented("apply_service"))
     }
 
     async fn scale_service(

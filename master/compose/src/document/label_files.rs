@@ -2,7 +2,6 @@
 
 use crate::{
     diagnostic::DiagnosticReport,
-    keys::is_without_effect,
     service::environment::{self, FileContext},
     yaml::{YamlEntry, YamlNode, YamlValue},
 };
@@ -12,9 +11,7 @@ pub fn inline(root: &mut YamlNode, files: &FileContext<'_>, report: &mut Diagnos
     for YamlEntry { key, value: service, .. } in root.objects_mut("services") {
         let Some(paths) = service.take("label_file") else { continue };
         let (field, at) = (paths.field(format!("services.{key}.label_file")), paths.at);
-        let mut items = field.one_or_more();
-        // Version 0.5 accepted an empty value, as of an unset variable.
-        items.retain(|item| !is_without_effect(item.node));
+        let items = if field.is_null() { Vec::new() } else { field.one_or_more() };
         let mut labels = report.defer(&format!("services.{key}"), |report| {
             environment::of_project(&items, &[], files, report).values
         });

@@ -81,16 +81,14 @@ fn is_program(content: &[u8]) -> bool {
 }
 
 /// Sets the `mode` of the configs that are scripts or binaries, because Docker Compose mounts the file itself.
-/// Returns the keys of the service and the config for each mode that it has added.
-pub fn keep_scripts_executable(root: &mut YamlNode, files: &FileContext<'_>) -> Vec<(String, String)> {
+pub fn keep_scripts_executable(root: &mut YamlNode, files: &FileContext<'_>) {
     let is_script = |entry: &&YamlEntry| {
         let file = entry.value.get("file").and_then(YamlNode::as_str);
         file.is_some_and(|file| (files.read)(&files.resolve(file)).is_ok_and(|content| is_program(&content)))
     };
     let declared = root.get("configs").into_iter().flat_map(YamlNode::entries);
     let scripts: Vec<_> = declared.filter(is_script).map(|entry| entry.key.clone()).collect();
-    let mut added = Vec::new();
-    for YamlEntry { key, value: service, .. } in root.objects_mut("services") {
+    for YamlEntry { value: service, .. } in root.objects_mut("services") {
         for item in service.items_mut("configs") {
             let source = item.get("source").unwrap_or(item).as_str();
             let Some(source) = scripts.iter().find(|key| Some(key.as_str()) == source) else { continue };
@@ -100,11 +98,9 @@ pub fn keep_scripts_executable(root: &mut YamlNode, files: &FileContext<'_>) -> 
             }
             if item.get("mode").is_none() {
                 item.get_or_insert("mode", YamlNode::string(at, "0555").value);
-                added.push((key.clone(), source.clone()));
             }
         }
     }
-    added
 }
 
 pub fn send(root: &mut YamlNode, files: &FileContext<'_>, report: &mut DiagnosticReport) {

@@ -124,8 +124,7 @@ impl VariableResolver {
                 return Self { process, path, problem, is_incomplete, ..Self::default() };
             }
         };
-        let approximate = String::from_utf8_lossy(&bytes).replace('\0', "");
-        let (read, is_referenced) = match encoding::decode(bytes) {
+        let (read, is_referenced) = match encoding::decode(&bytes) {
             Ok(text) => {
                 let dotenv::Dotenv { variables, bad_lines } =
                     dotenv::parse_dotenv(&text, &|name| process.get(name), budget);
@@ -140,6 +139,8 @@ impl VariableResolver {
                 )
             }
             Err(error) => {
+                // Only for the names, so that a use of one is an error instead of an empty value.
+                let approximate = String::from_utf8_lossy(&bytes).replace('\0', "");
                 let unread = dotenv::lines(&approximate).filter_map(assigned_name).collect();
                 (Self { process, path, problem: Some(error.to_string()), unread, ..Self::default() }, false)
             }

@@ -15,7 +15,7 @@ use crate::{
     field::{Field, Section},
     input::{dotenv, encoding, paths, variable_values::VariableResolver},
     keys,
-    yaml::{MergeTag, YamlValue},
+    yaml::YamlValue,
 };
 
 /// Access to everything outside the Compose file: its directory, the variables, and other files.
@@ -125,14 +125,6 @@ pub fn of_project(
     split(found)
 }
 
-/// The names that the merge has marked, because they have no value and replace one.
-pub fn inherited_overrides(section: &Section<'_>) -> Vec<String> {
-    let Some(variables) = section.get("environment").and_then(|field| field.map()) else { return Vec::new() };
-    let marked =
-        variables.all().filter(|(_, field)| field.is_null() && field.node.tag == Some(MergeTag::Override));
-    marked.map(|(name, _)| name.to_owned()).collect()
-}
-
 fn split(found: EnvironmentLayer) -> ContainerEnvironment {
     let mut environment = ContainerEnvironment::default();
     for (name, value) in found {
@@ -201,7 +193,7 @@ impl EnvFile {
         let is_optional = !required || files.variables.allows_unset_content;
         let full = files.resolve(&path.text(report)?);
         let text = match (files.read)(&full) {
-            Ok(bytes) => encoding::decode(bytes).map_err(|error| error.to_string()),
+            Ok(bytes) => encoding::decode(&bytes).map_err(|error| error.to_string()),
             Err(error) if error.kind() == io::ErrorKind::NotFound && is_optional => return None,
             Err(error) => Err(error.to_string()),
         };

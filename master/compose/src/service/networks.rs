@@ -32,7 +32,7 @@ pub fn declared(field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -
             Some(section) => {
                 let network = definition(stack, key, &section, report);
                 if let Some(flag) = section.get("enable_ipv6")
-                    && is_on(&flag, report)
+                    && flag.boolean(report) == Some(true)
                 {
                     found.ipv6.insert(network.name.clone(), (flag.path.clone(), flag.node.at));
                 }
@@ -46,15 +46,6 @@ pub fn declared(field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -
         found.by_key.insert(key.to_owned(), network);
     }
     found
-}
-
-/// Version 0.5 accepted any value, so an invalid one is no error.
-fn is_on(field: &Field<'_>, report: &mut DiagnosticReport) -> bool {
-    let flag = if let YamlValue::Scalar(scalar) = &field.node.value { scalar.flag() } else { None };
-    flag.unwrap_or_else(|| {
-        field.warn(report, "ignored: use true or false");
-        false
-    })
 }
 
 fn plain(stack: &str, key: &str) -> NetworkAttachment {

@@ -36,7 +36,7 @@ pub struct ServicePorts {
     /// The container ports that a project lists under `ports`, but only without a published number.
     pub unnumbered: BTreeSet<(Protocol, u16)>,
     /// The ranges that a project publishes for one container port, as `REPLICA_PORTS_LABEL` lists them.
-    pub ranges: Vec<String>,
+    pub ranges: BTreeSet<String>,
 }
 
 /// Reads `expose` and `ports`. `expose` lists ports that are reachable only by the name of the service; a port that is
@@ -49,7 +49,7 @@ pub fn read(
     report: &mut DiagnosticReport,
 ) -> ServicePorts {
     let mut found: Vec<(PortSpec, String, SourcePosition)> = Vec::new();
-    let (mut loopback, mut private, mut ranges) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let (mut loopback, mut private, mut ranges) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
     // The published ports at 127.0.0.1, and the items that ask for one elsewhere.
     let (mut at_localhost, mut elsewhere) = (BTreeSet::new(), Vec::new());
     for item in ports.and_then(|field| field.items(report)).unwrap_or_default() {
@@ -154,7 +154,7 @@ const fn is_private(address: IpAddr) -> bool {
     }
 }
 
-/// Limits the `loopback` ports to their addresses, except those that an earlier release has opened.
+/// Limits the `loopback` ports to their addresses, except those that the label of a stored file leaves open.
 pub fn limit_to_loopback(loopback: &BTreeMap<(Protocol, u16), IpAddr>, spec: &mut ServiceSpec) {
     let open: BTreeSet<_> = spec.known_labels().open_ports().collect();
     let limited = |spec: &PortSpec| {

@@ -25,10 +25,6 @@ pub struct StackService {
     pub private_ports: Vec<(PortSpec, IpAddr)>,
     /// The container ports for which the file asks for any free port.
     pub unnumbered_ports: BTreeSet<(Protocol, u16)>,
-    /// The variables without a value that replace the value of an earlier file or an extended service.
-    pub inherited_overrides: Vec<String>,
-    /// The full names of the services whose volumes it mounts.
-    pub volumes_from: Vec<String>,
     /// The files say nothing about restarts.
     pub has_default_restart: bool,
     pub origins: FieldOrigins,

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use serde_json::Value as Json;
 use skein_common::{
     config::{ConfigMount, ConfigSpec},
     service::{BalancePolicy, PULLED_LABEL, PortAddress, PortPublishing, PortSpec, PullPolicy, ServiceSpec},
 };
 
-use super::{Stack, image_pins::DeployedSpecs, legacy::lacks_port};
+use super::{Stack, image_pins::DeployedSpecs};
 use crate::{
     diagnostic::{Diagnostic, Severity, SourcePosition},
     names::service_name,
@@ -108,60 +107,27 @@ impl Stack {
         }
     }
 
-    /// Whether [`Self::limit_private_ports`] needs the stored file.
-    #[must_use]
-    pub(crate) fn has_private_ports(&self) -> bool {
-        self.services.iter().any(|service| !service.private_ports.is_empty())
-    }
-
     /// Limits a project's ports that Docker Compose would keep private: to their private address, or to loopback
-    /// if the service is only in internal networks. A port that 0.4 has opened despite such a limit stays open,
-    /// because clients may rely on it. `stored_file` is that of the latest deployment, or empty. Returns warnings.
-    pub(crate) fn limit_private_ports(
-        &mut self,
-        deployed: &DeployedSpecs,
-        stored_file: &str,
-    ) -> Vec<Diagnostic> {
-        let stored: Json = serde_json::from_str(stored_file).unwrap_or_default();
-        let open: BTreeSet<_> = deployed
-            .values()
-            .flat_map(|spec| spec.ports.iter().filter_map(|port| address_in(&spec.balance, port)))
-            .filter(|one| one.address.is_none())
-            .map(|one| (one.protocol, one.port))
-            .collect();
+    /// if the service is only in internal networks. Returns warnings.
+    pub(crate) fn limit_private_ports(&mut self) -> Vec<Diagnostic> {
         let (is_project, mut found) = (self.is_project, Vec::new());
         for (index, service) in self.services.iter_mut().enumerate().filter(|_| is_project) {
             let (is_internal, mut addresses) = (service.spec.networking.is_internal(), Vec::new());
-            let name = service.spec.name.clone();
             for (position, port) in service.spec.ports.iter_mut().enumerate() {
                 let Some(mut own) = address_in(&service.spec.balance, port) else { continue };
                 let (number, private) = (own.port, service.private_ports.iter().find(|one| one.0 == *port));
                 let limit = private.map(|one| one.1).or(is_internal.then_some(Ipv4Addr::LOCALHOST.into()));
-                let is_new_limit = match private {
-                    Some((_, address)) => lacks_port(&stored["services"][&service.key], *address, number),
-                    None => deployed.get(&name).is_some_and(|before| !before.networking.is_internal()),
-                };
-                match limit.filter(|_| own.address.is_none()) {
-                    Some(limit) if !is_new_limit && open.contains(&(own.protocol, number)) => {
+                if let Some(limit) = limit.filter(|_| own.address.is_none()) {
+                    own.address = Some(limit);
+                    // Only the balancer can listen at one address.
+                    port.publish = PortPublishing::Ingress { port: Some(number) };
+                    if private.is_none() {
                         let message = format!(
-                            "port {number} stays open on all addresses of every node, as it was deployed: to limit it \
-                             to {limit}, deploy once without it"
+                            "port {number} is open only at {limit}, because the service is only in internal \
+                             networks: to open it, add a network that is not internal"
                         );
                         found.push((index, position, message));
                     }
-                    Some(limit) => {
-                        own.address = Some(limit);
-                        // Only the balancer can listen at one address.
-                        port.publish = PortPublishing::Ingress { port: Some(number) };
-                        if private.is_none() {
-                            let message = format!(
-                                "port {number} is open only at {limit}, because the service is only in internal \
-                                 networks: to open it, add a network that is not internal"
-                            );
-                            found.push((index, position, message));
-                        }
-                    }
-                    None => {}
                 }
                 addresses.push(own);
             }

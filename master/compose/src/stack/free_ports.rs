@@ -1,7 +1,7 @@
 //! Chooses the published number of a project's port that has none, as in `ports: ["80"]`.
 //!
-//! Invariant: such a port is open only at 127.0.0.1, because files for releases before 0.6 rely on it being private. A
-//! deployed service keeps its number, or its lack of one, because a change would replace its containers.
+//! Invariant: such a port is open only at 127.0.0.1, because the file does not ask for a public one. A deployed port keeps
+//! its number, because a change would replace the containers.
 
 use std::collections::BTreeSet;
 
@@ -64,9 +64,8 @@ impl StackService {
                 continue;
             }
             let earlier = before.iter().flat_map(|old| &old.ports).filter(|old| target(old) == target(port));
-            let kept =
-                earlier.map(published).find(|old| old.is_none_or(|number| FREE_PORTS.contains(&number)));
-            let number = kept.unwrap_or_else(|| candidates.find(|number| used.insert(*number)));
+            let kept = earlier.filter_map(published).find(|number| FREE_PORTS.contains(number));
+            let number = kept.or_else(|| candidates.find(|number| used.insert(*number)));
             chosen.extend((kept.is_none() && number.is_some()).then_some(port.container_port));
             let loopback = &mut spec.balance.loopback_ports;
             loopback.retain(|old| Some(*old) != published(port));

@@ -68,7 +68,7 @@ pub fn query(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, when: ResolveWh
     // Pinning alone must not restart a service that was deployed without a digest.
     let is_unchanged = deployed.is_some_and(|deployed| has_same_containers(deployed, spec));
     // As with Docker Compose, only a pull upgrades a project's tag. A service that exists only for `run` follows the others.
-    // One with data does not, because it may only be scaled down, which is also how 0.4 stopped it.
+    // One with data does not, because it may only be scaled down.
     let is_idle = deployed.is_some_and(|deployed| {
         deployed.mode == ServiceMode::Replicated { replicas: 0 } && deployed.data_mounts().next().is_none()
     });
@@ -82,14 +82,11 @@ pub fn query(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, when: ResolveWh
     })
 }
 
-/// Whether a spec from a file equals the deployed one, apart from what the cluster adds and what 0.4 ignored.
-pub(crate) fn has_same_containers(deployed: &ServiceSpec, spec: &ServiceSpec) -> bool {
+/// Whether a spec from a file equals the deployed one, apart from what the cluster adds.
+fn has_same_containers(deployed: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let (mut deployed, mut spec) = (deployed.clone(), spec.clone());
     deployed.container.configs.iter_mut().for_each(|mount| mount.id = None);
     spec.networking.routed = deployed.networking.routed;
-    if !deployed.container.has_tmpfs_flags() {
-        spec.container.clear_tmpfs_flags();
-    }
     deployed.can_reuse_instances(&spec)
 }
 

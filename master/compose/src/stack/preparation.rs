@@ -1,98 +1,89 @@
-//! Adapts a stack that was read from files to the cluster that it is deployed to.
+//! Turns a stack that was read from files into the one that is deployed.
 //!
-//! Invariant: the CLI and the masters only collect [`DeploymentFacts`]. [`Stack::prepare`] is the only list of steps, so
-//! the same files give the same specs on both paths.
+//! Invariant: [`prepare`] is the only list of steps, for every command of the CLI and for uploads to the masters. They
+//! differ only in what they can reach, which is their [`PreparationSite`].
 //!
-//! See `image_pins` for the images, which are resolved afterward, and `legacy` for the steps for earlier releases.
+//! The files are read as written, whichever release has deployed the stack before.
 
 use std::collections::BTreeSet;
 
-use skein_master_state::Capability;
-
 use super::{Stack, image_pins::DeployedSpecs, roles::RoleCounts};
-use crate::{StackService, diagnostic::Diagnostic};
+use crate::diagnostic::Diagnostic;
+
+/// Where a stack is prepared: the CLI has the user's checkout and Docker, and a master has only the uploaded files.
+pub trait PreparationSite {
+    type Error;
+
+    /// Collects the [`DeploymentFacts`], and calls [`Stack::adapt`].
+    fn adapt(&mut self, stack: &mut Stack) -> impl Future<Output = Result<(), Self::Error>>;
+
+    /// Decides which node and which paths belong to the project's home, and rejects a stack that needs one in vain.
+    fn settle_home(&mut self, stack: &mut Stack) -> impl Future<Output = Result<(), Self::Error>>;
+
+    /// Gives the project's other paths their content.
+    fn settle_files(&mut self, stack: &mut Stack) -> impl Future<Output = Result<(), Self::Error>>;
+
+    /// Replaces the names of images with immutable references.
+    fn pin_images(&mut self, stack: &mut Stack) -> impl Future<Output = Result<(), Self::Error>>;
+}
+
+/// # Errors
+/// That of the first step that fails.
+pub async fn prepare<Site: PreparationSite>(stack: &mut Stack, site: &mut Site) -> Result<(), Site::Error> {
+    // First, because the home depends on the placement constraints that remain.
+    site.adapt(stack).await?;
+    site.settle_home(stack).await?;
+    site.settle_files(stack).await?;
+    // Last, because a service keeps an image without a digest only if the rest of its spec is unchanged.
+    site.pin_images(stack).await
+}
 
 /// What a deployment depends on besides its files.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct DeploymentFacts {
     /// All services with the stack's label, including runs and services that are being deleted.
     pub deployed: DeployedSpecs,
-    /// The deployed services that have a running instance.
-    pub running: DeployedSpecs,
     /// The role label of each node.
     pub node_roles: Vec<Option<String>>,
-    /// The Compose file of the stack's latest deployment, or empty.
-    pub stored_file: String,
-    /// Whether the cluster has recorded a deployment of the stack.
-    pub has_history: bool,
-    /// The number of the cluster's feature level.
-    pub level: u32,
     /// The port numbers of all services in the cluster.
     pub used_ports: BTreeSet<u16>,
 }
 
 /// The [`DeploymentFacts`] that can affect a stack. The others may have any value, which saves a client one call each.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub struct RequiredFacts {
     pub node_roles: bool,
-    pub stored_file: bool,
-    pub has_history: bool,
-    pub level: bool,
     pub used_ports: bool,
 }
 
 impl Stack {
-    pub fn required_facts(&self, deployed: &DeployedSpecs) -> RequiredFacts {
-        let shares_processes =
-            self.services.iter().any(|one| !one.spec.container.options().processes_of.is_empty());
-        let has_ipv6 = self.services.iter().any(|one| one.spec.networking.ipv6);
+    pub fn required_facts(&self) -> RequiredFacts {
         RequiredFacts {
             node_roles: self.has_role_constraints() || self.mounts_docker_socket(),
-            stored_file: !deployed.is_empty() && (self.has_private_ports() || shares_processes || has_ipv6),
-            has_history: !deployed.is_empty() && self.services.iter().any(may_limit_ports),
             used_ports: self.services.iter().any(|one| !one.unnumbered_ports.is_empty()),
-            level: self.is_project
-                || has_ipv6
-                || self.services.iter().any(|one| !one.volumes_from.is_empty()),
         }
     }
 
-    /// Adapts the specs to the cluster. Appends to `warnings` even if a later step fails.
+    /// Adapts the specs to the cluster. Appends to `warnings` even if it fails.
     ///
     /// # Errors
     /// When `volumes_from` would mount an empty volume.
-    pub fn prepare(
+    pub fn adapt(
         &mut self,
         facts: &DeploymentFacts,
         warnings: &mut Vec<Diagnostic>,
     ) -> Result<(), Vec<Diagnostic>> {
-        let DeploymentFacts { deployed, running, node_roles, stored_file, has_history, level, used_ports } =
-            facts;
+        let DeploymentFacts { deployed, node_roles, used_ports } = facts;
         warnings
             .extend(self.drop_unmatched_roles(RoleCounts::count(node_roles.iter().map(Option::as_deref))));
         warnings.extend(self.docker_socket_warnings(node_roles.len()));
         warnings.extend(self.ignored_subnet_warnings());
         self.check_volumes_from(deployed)?;
-        warnings.extend(self.limit_private_ports(deployed, stored_file));
-        if Capability::FreePorts.is_enabled_at(*level) {
-            warnings.extend(self.choose_ports(deployed, used_ports));
-        }
-        // This compares ports with the deployed ones, so their modes and numbers must be final.
-        warnings.extend(self.keep_legacy_meanings(deployed, stored_file, *level));
+        warnings.extend(self.limit_private_ports());
+        warnings.extend(self.choose_ports(deployed, used_ports));
         self.keep_restarts(deployed);
-        warnings.extend(self.complete_restart_policies(deployed, *level));
+        warnings.extend(self.complete_restart_policies(deployed));
         self.reserve_names(deployed);
-        // This compares affinities with the deployed ones, so an ignored `pid` must have lost its affinity by now.
-        self.keep_legacy_defaults(running, *level);
-        // Last, because it lifts loopback limits that the files or the steps above have set.
-        warnings.extend(self.keep_open_ports(deployed, *has_history));
         Ok(())
     }
-}
-
-/// Whether a port is limited to one address, or [`Stack::limit_private_ports`] may limit one.
-fn may_limit_ports(StackService { spec, private_ports, .. }: &StackService) -> bool {
-    !spec.balance.loopback_ports.is_empty()
-        || !private_ports.is_empty()
-        || (spec.networking.is_internal() && !spec.ports.is_empty())
 }

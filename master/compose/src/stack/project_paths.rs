@@ -240,19 +240,6 @@ impl Stack {
         self.mounts_of(name).for_each(|mount| mount.options.files = Some(reference.to_owned()));
     }
 
-    /// Mounts the writable files as version 0.4 did, whose agents would mount a directory instead. `deployed` lists the
-    /// volumes that are already in use.
-    pub fn keep_files_outside_volumes(&mut self, deployed: &BTreeSet<String>) {
-        for path in self.paths.iter_mut().filter(|path| !path.is_directory && !deployed.contains(&path.name))
-        {
-            path.holds_data = false;
-            let mounts = self.services.iter_mut().flat_map(|service| &mut service.spec.container.mounts);
-            for mount in mounts.filter(|mount| mount.source == path.name) {
-                *mount = mount_of(path, &mount.target, mount.read_only);
-            }
-        }
-    }
-
     /// The value of [`EXPORTED`].
     pub(crate) fn exported_paths(&self) -> Json {
         let entry = |path: &ProjectPath| json!({ "directory": path.is_directory, "volume": path.holds_data, "reference": path.reference });

@@ -75,7 +75,6 @@ impl<'a> Relations<'a> {
                     // A project's data already binds its users to one node. An affinity would need a running container.
                     let is_bound = self.is_project && unbound.iter().all(|one| one != key && one != other);
                     self.follow(service, other, !is_bound);
-                    service.volumes_from.push(service_name(self.stack, other));
                 }
             }
             if !self.is_project {
@@ -178,8 +177,8 @@ impl<'a> Relations<'a> {
         other.into_iter().for_each(|other| self.follow(service, other, true));
     }
 
-    /// Applies `pid: service:NAME`. Version 0.5 ignored the key, so a value that cannot work is only a warning, and
-    /// yields to the dependencies of [`Self::connect`].
+    /// Applies `pid: service:NAME`. A value that cannot work is only a warning, and yields to the dependencies
+    /// of [`Self::connect`].
     pub fn share_processes(&self, services: &mut [StackService], report: &mut DiagnosticReport) {
         let positions: BTreeMap<_, _> = services.iter().map(|one| one.key.clone()).zip(0..).collect();
         for position in (0..services.len()).filter(|_| self.is_project) {
@@ -306,7 +305,7 @@ fn required_by<'s>(
     found
 }
 
-pub(super) const fn on_node_of(service: String) -> Affinity {
+const fn on_node_of(service: String) -> Affinity {
     Affinity { service, key: TopologyKey::Node, direction: AffinityKind::Near, weight: None }
 }
 

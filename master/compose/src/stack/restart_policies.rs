@@ -6,28 +6,23 @@
 //! Invariant: a deployed service keeps the defaults with which it was created, because it may rely on them.
 
 use skein_common::service::{DEFAULT_UNHEALTHY_AFTER, RestartCondition};
-use skein_master_state::Capability;
 
 use super::{Stack, image_pins::DeployedSpecs};
 use crate::{StackService, diagnostic::Diagnostic};
 
-/// The policy of a script before version 0.6. Unlike `restart: "no"`, it resumes after a reboot and fails over.
+/// The stored policy of a script that was deployed before version 0.6. Unlike `restart: "no"`, it resumes after a reboot and fails over.
 const NO_RETRY: Option<u32> = Some(0);
 
 impl Stack {
     /// Returns a warning that names the new services that may stay down after a failure.
-    pub(crate) fn complete_restart_policies(
-        &mut self,
-        deployed: &DeployedSpecs,
-        level: u32,
-    ) -> Option<Diagnostic> {
+    pub(crate) fn complete_restart_policies(&mut self, deployed: &DeployedSpecs) -> Option<Diagnostic> {
         if !self.is_project {
             return None;
         }
-        let (has_evidence, mut unproven) = (Capability::RestartEvidence.is_enabled_at(level), Vec::new());
+        let mut unproven = Vec::new();
         for StackService { key, spec, has_default_restart, .. } in &mut self.services {
             let before = deployed.get(&spec.name).map(|old| old.restart);
-            if before.map_or(has_evidence, |old| old.unhealthy_after.is_some()) {
+            if before.is_none_or(|old| old.unhealthy_after.is_some()) {
                 spec.restart.unhealthy_after.get_or_insert(DEFAULT_UNHEALTHY_AFTER);
             }
             if !*has_default_restart || spec.mode.is_job() {
@@ -39,18 +34,14 @@ impl Stack {
             });
             (spec.restart.only_servers, spec.restart.max_attempts) = match kept {
                 Some(old) => (old.only_servers, old.max_attempts.filter(|_| may_be_script)),
-                None => (has_evidence, NO_RETRY.filter(|_| may_be_script && !has_evidence)),
+                None => (true, None),
             };
             unproven.extend((may_be_script && kept.is_none()).then(|| key.clone()));
         }
-        let exception = if has_evidence {
-            " unless they have listened on a port or passed a health check"
-        } else {
-            ", so give each server restart: unless-stopped"
-        };
         (!unproven.is_empty()).then(|| {
             self.locate_warning(&format!(
-                "services: without a restart key, these stay down after a failure{exception}: {}",
+                "services: without a restart key, these stay down after a failure unless they have listened on a \
+                 port or passed a health check: {}",
                 unproven.join(", ")
             ))
         })

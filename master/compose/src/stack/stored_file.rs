@@ -12,7 +12,7 @@ use skein_master_state::{
     workloads::deployments::{DeployStack, Deployment, ServiceChange, is_same_definition},
 };
 
-use super::{image_pins::has_same_containers, project_paths::EXPORTED};
+use super::project_paths::EXPORTED;
 use crate::names::{service_name, volume_name};
 
 /// The top-level sections that services refer to.
@@ -42,27 +42,6 @@ pub fn of_deployment(state: &ClusterState, deployment: &Deployment) -> String {
     let omitted: Vec<_> = omitted.map(|one| &*one.spec).collect();
     let history = state.deployments(&deployment.stack);
     file.complete(&omitted, &history[..history.partition_point(|one| one.number <= deployment.number)])
-}
-
-/// The positions of the services that would restart only because 0.4 ignored the options of their unchanged `tmpfs`.
-pub fn with_ignored_tmpfs_flags(state: &ClusterState, deploy: &DeployStack) -> Vec<usize> {
-    let only_gains_flags = |spec: &ServiceSpec| {
-        spec.container.has_tmpfs_flags()
-            && state.service_by_name(&spec.name).is_some_and(|known| {
-                !known.spec.container.has_tmpfs_flags() && has_same_containers(&known.spec, spec)
-            })
-    };
-    let mut found: Vec<_> =
-        deploy.services.iter().enumerate().filter(|(_, spec)| only_gains_flags(spec)).collect();
-    let Some(latest) = state.deployments(&deploy.stack).last().filter(|_| !found.is_empty()) else {
-        return Vec::new();
-    };
-    let files = [&*of_deployment(state, latest), &*deploy.info.compose_file].map(StoredFile::parse);
-    found.retain(|(_, spec)| {
-        let [old, new] = files.each_ref().map(|file| file.as_ref()?.service(spec)?.1.get("tmpfs"));
-        new.is_some() && (old.is_none() || old == new)
-    });
-    found.into_iter().map(|(position, _)| position).collect()
 }
 
 struct StoredFile {

@@ -10,7 +10,7 @@ fn supported_encodings_parse_identically() {
     let wide: Vec<u8> =
         "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
     for bytes in [text.as_bytes(), format!("\u{feff}{text}").as_bytes(), &wide] {
-        let stack = stack(&encoding::decode(bytes.to_vec()).unwrap());
+        let stack = stack(&encoding::decode(bytes).unwrap());
         let environment = &stack.services[0].spec.container.environment;
         assert_eq!(environment.get("A").map(String::as_str), Some("caf\u{e9}"));
     }
@@ -152,11 +152,7 @@ fn config_content_may_be_binary() {
     let stack = stack(&text);
     assert_eq!(&stack.configs[0].spec.content[..], b"\x89PNG\0\xff");
     let found = findings(&web("env_file: latin.env"));
-    assert!(
-        found
-            .ends_with("latin.env: line 2 is not UTF-8 (it looks like Windows-1252): save the file as UTF-8"),
-        "{found}"
-    );
+    assert!(found.ends_with("latin.env: line 2 is not UTF-8: save the file as UTF-8"), "{found}");
 }
 
 #[test]

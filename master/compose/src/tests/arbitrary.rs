@@ -132,7 +132,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_and_variables_never_panic(bytes in prop::collection::vec(0u8.., 0..80), text in "[A-Z=:'\"\\\\$#{}\\- \n0-9]{0,60}") {
-        let _ = encoding::decode(bytes);
+        let _ = encoding::decode(&bytes);
         let _ = dotenv::parse_dotenv(&text, &|_| None, &Budget::default());
         let _ = dotenv::parse_env_file(&text);
         let _ = substitute_variables::substitute(&text, text.len() % 2 == 0, &|name| (name == "A").then(|| "a".to_owned()));

@@ -1,13 +1,7 @@
 //! Tests what `skein compose` reads differently from `skein stack deploy`.
 
 use super::*;
-use crate::{
-    project::ProjectOptions,
-    stack::{
-        image_pins::DeployedSpecs,
-        preparation::{DeploymentFacts, RequiredFacts},
-    },
-};
+use crate::{project::ProjectOptions, stack::image_pins::DeployedSpecs};
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     match path.to_str() {
@@ -85,19 +79,6 @@ fn a_writer_in_an_inactive_profile_makes_a_volume_for_everyone() {
 }
 
 #[test]
-fn old_agents_get_a_writable_file_without_a_volume_unless_it_has_one() {
-    let mut stack = project(MOUNTS);
-    let name = names::volume_name("shop", "./app.conf");
-    stack.keep_files_outside_volumes(&[name.clone()].into());
-    assert_eq!(mounts(&stack, "web")[1], format!("Volume {name} /a.conf"));
-    stack.keep_files_outside_volumes(&[].into());
-    stack.set_files(&name, "skein.internal/shop/files:1");
-    for stack in [&super::stack(&stack.export()), &stack] {
-        assert_eq!(mounts(stack, "web")[..2], ["Volume shop_project /app", &format!("Files {name} /a.conf")]);
-    }
-}
-
-#[test]
 fn an_export_needs_none_of_the_files() {
     let mut stack = project(MOUNTS);
     for name in stack.paths.clone().into_iter().map(|path| path.name) {
@@ -143,27 +124,13 @@ fn related_services_start_in_order_on_one_node() {
 }
 
 #[test]
-fn shared_processes_replace_no_container_of_an_unchanged_file() {
+fn processes_are_shared_only_with_a_service_that_has_its_own() {
     let read = |keys: &str| project(&format!("services: {{ db: *a, side: {{ <<: *a, {keys} }} }}"));
-    let (plain, shared) = (read("tty: false"), read("pid: 'service:db'"));
+    let shared = read("pid: 'service:db'");
     assert_eq!(spec(&shared, "side").container.options().processes_of, "shop_db");
     let through = project("services: { db: { <<: *a, pid: host }, side: { <<: *a, pid: 'service:db' } }");
     for ignored in [through, read("pid: 'service:absent'")] {
         assert_eq!(spec(&ignored, "side").container.options().processes_of, "");
-    }
-    for (before, file, level, applies) in [
-        (None, &shared, 6, true),
-        (Some(&shared), &shared, 6, true),
-        (Some(&plain), &plain, 6, true),
-        (Some(&plain), &plain, 5, false),
-        (Some(&plain), &shared, 6, false),
-    ] {
-        let deployed = before.map(|before| ("shop_side".to_owned(), spec(before, "side").clone()));
-        let mut stack = shared.clone();
-        let warnings = stack.keep_own_processes(&deployed.into_iter().collect(), &file.export(), level);
-        assert_eq!(warnings.is_empty(), applies);
-        let expected = if applies { &shared } else { &plain };
-        assert!(spec(expected, "side").can_reuse_instances(spec(&stack, "side")));
     }
 }
 
@@ -187,8 +154,12 @@ fn shared_processes_yield_to_a_dependency_on_the_sidecar() {
 }
 
 #[test]
-fn an_empty_label_file_is_ignored() {
-    for value in ["$EMPTY", "null", "false", "[]", "{}"] {
+fn a_label_file_needs_a_path() {
+    for value in ["$EMPTY", "false", "{}"] {
+        let result = try_project(&format!("services: {{ a: {{ <<: *a, label_file: {value} }} }}"));
+        assert!(result.is_err_and(|errors| errors.contains("services.a.label_file")), "{value}");
+    }
+    for value in ["null", "[]"] {
         let stack =
             project(&format!("services: {{ a: {{ <<: *a, label_file: {value}, labels: [C=own] }} }}"));
         assert_eq!(spec(&stack, "a").container.labels["C"], "own");
@@ -215,13 +186,12 @@ fn volumes_from_does_not_need_a_running_container() {
 }
 
 #[test]
-fn volumes_from_keeps_its_affinity_for_a_disposable_or_running_service() {
-    let text = "services: { data: { <<: *a, volumes: [/v] }, app: { <<: *a, volumes_from: [data] } }";
-    let before = project(&text.replace("[/v]", "[/v], x-skein: { data: { disposable: [/v] } }"));
-    let (mut stack, running) = (project(text), spec(&before, "app"));
-    assert_eq!(running.placement.affinities.len(), 1);
-    stack.keep_volume_affinities(&[(running.name.clone(), running.clone())].into());
-    assert!(spec(&stack, "app").can_reuse_instances(running));
+fn volumes_from_has_an_affinity_for_a_disposable_volume() {
+    let stack = project(
+        "services: { data: { <<: *a, volumes: [/v], x-skein: { data: { disposable: [/v] } } }, \
+         app: { <<: *a, volumes_from: [data] } }",
+    );
+    assert_eq!(spec(&stack, "app").placement.affinities.len(), 1);
 }
 
 #[test]
@@ -299,19 +269,16 @@ fn overrides_are_merged_as_by_docker_compose() {
 }
 
 #[test]
-fn a_value_that_changes_for_an_unchanged_file_is_reported_once() {
+fn an_override_without_a_value_replaces_the_earlier_one() {
     let stack = project(
         "services:
   a: { <<: *a, environment: [TAG=dev, B=x] }
   b: { extends: a, environment: [TAG], entrypoint: [], command: 'c #d' }",
     );
-    let mut old = spec(&stack, "b").clone();
-    assert_eq!(stack.reinterpreted_values(&[(old.name.clone(), old.clone())].into()), []);
-    old.container
-        .environment
-        .extend([("TAG", "dev"), ("B", "x}")].map(|(a, b)| (a.to_owned(), b.to_owned())));
-    (old.container.entrypoint, old.container.command) = (Vec::new(), vec!["c".to_owned()]);
-    assert_eq!(stack.reinterpreted_values(&[(old.name.clone(), old)].into()).len(), 4);
+    let container = &spec(&stack, "b").container;
+    assert_eq!([&container.environment["TAG"], &container.environment["B"]], ["1.27", "x"]);
+    assert_eq!(container.entrypoint, [""]);
+    assert_eq!(container.command, ["c", "#d"]);
 }
 
 #[test]
@@ -467,7 +434,7 @@ fn a_port_without_a_number_gets_a_free_one_that_other_machines_cannot_reach() {
     assert_eq!(new.ports[1..], released.ports[1..]);
     assert_ne!(deploy(project(file), None, &[number]).ports[0], new.ports[0]);
     assert_eq!(deploy(project(file), Some(&new), &[number]), new);
-    assert_eq!(deploy(project(file), Some(&released), &[]), released);
+    assert_eq!(deploy(project(file), Some(&released), &[]), new, "it was deployed without a number");
     let script = deploy(project(&file.replace("8081:81", "83")), None, &[]);
     assert!(new.is_declared_server() && !script.is_declared_server());
     let route = "x-skein: { routes: [{ host: a.test, port: 80, allow_from: [10.0.0.0/8] }] }, expose";
@@ -480,77 +447,46 @@ fn a_port_without_a_number_gets_a_free_one_that_other_machines_cannot_reach() {
 }
 
 #[test]
-fn a_loopback_port_stays_open_only_if_an_earlier_release_opened_it() {
-    let read = |ports: &str| stack(&format!("services: {{ db: {{ image: pg, ports: [{ports}] }} }}"));
-    let deploy = |ports: &str, before: &Stack, has_history| {
-        let deployed = DeployedSpecs::from([("shop_db".to_owned(), before.services[0].spec.clone())]);
-        let mut stack = read(ports);
-        let warnings = stack.keep_open_ports(&deployed, has_history);
-        assert_eq!(warnings.len(), usize::from(stack.services[0].spec.balance.loopback_ports.is_empty()));
-        stack
-    };
-    let closed = |stack: &Stack| stack.services[0].spec.balance.loopback_ports.clone();
-    let (open, local) = (read("'1:1'"), "'127.0.0.1:1:1', '[::1]:1:1'");
-    assert_eq!(closed(&deploy(local, &open, true)), [1], "the user has added the address");
-    let kept = deploy(local, &open, false);
-    assert!(closed(&kept).is_empty() && closed(&deploy(local, &kept, true)).is_empty());
-    assert!(closed(&stack(&kept.export())).is_empty());
-    assert_eq!(closed(&deploy("{ host_ip: 127.0.0.1, published: 2, target: 1 }", &kept, true)), [2]);
+fn only_a_stored_file_with_the_label_leaves_a_loopback_port_open() {
+    for (labels, closed) in [("", vec![1]), ("skein.open-ports: '1'", vec![])] {
+        let stack = stack(&format!(
+            "services: {{ db: {{ image: pg, ports: ['127.0.0.1:1:1'], deploy: {{ labels: {{ {labels} }} }} }} }}"
+        ));
+        assert_eq!(stack.services[0].spec.balance.loopback_ports, closed);
+    }
 }
 
 #[test]
-fn a_project_opens_no_new_port_that_docker_keeps_private() {
+fn a_project_opens_no_port_that_docker_keeps_private() {
     use skein_common::service::Protocol::Tcp;
-    for (ports, network, limit, stays_open) in [
-        ("'172.17.0.1:1:1'", "default", Some("172.17.0.1"), true),
-        (
-            "{ host_ip: 100.100.0.1, published: 1, target: 1, mode: host }",
-            "default",
-            Some("100.100.0.1"),
-            true,
-        ),
-        ("'1:1'", "back", Some("127.0.0.1"), true),
-        ("'127.0.0.1:1:1'", "back", Some("127.0.0.1"), false),
-        ("'[::1]:1:1', '127.0.0.1:1:1'", "default", Some("::1"), false),
-        ("'203.0.113.1:1:1'", "default", None, false),
-        ("'1:1', '127.0.0.1:1:1/udp'", "default", None, false),
-        ("'1:1', '10.0.0.1:1:1/udp'", "default", None, true),
+    for (ports, network, limit) in [
+        ("'172.17.0.1:1:1'", "default", Some("172.17.0.1")),
+        ("{ host_ip: 100.100.0.1, published: 1, target: 1, mode: host }", "default", Some("100.100.0.1")),
+        ("'1:1'", "back", Some("127.0.0.1")),
+        ("'127.0.0.1:1:1'", "back", Some("127.0.0.1")),
+        ("'[::1]:1:1', '127.0.0.1:1:1'", "default", Some("::1")),
+        ("'203.0.113.1:1:1'", "default", None),
+        ("'1:1', '127.0.0.1:1:1/udp'", "default", None),
+        ("'1:1', '10.0.0.1:1:1/udp'", "default", None),
     ] {
-        let read = project(&format!(
+        let mut stack = project(&format!(
             "networks: {{ back: {{ internal: true }} }}
 services: {{ db: {{ <<: *a, ports: [{ports}], networks: [{network}] }} }}"
         ));
-        let deploy = |before: Option<&Stack>| {
-            let deployed = before.map(|before| ("shop_db".to_owned(), spec(before, "db").clone()));
-            let mut stack = read.clone();
-            let warnings = stack.limit_private_ports(
-                &deployed.into_iter().collect(),
-                &before.map(Stack::export).unwrap_or_default(),
-            );
-            (stack, lines(&warnings).contains("stays open"))
-        };
-        let (new, _) = deploy(None);
-        let address = spec(&new, "db").balance.address_of(Tcp, 1);
+        stack.limit_private_ports();
+        let address = spec(&stack, "db").balance.address_of(Tcp, 1);
         assert_eq!(address, limit.map(|limit| limit.parse::<std::net::IpAddr>().unwrap()), "{ports}");
-        assert_eq!(spec(&deploy(Some(&new)).0, "db"), spec(&new, "db"), "{ports}");
-        let open = project("services: { db: { <<: *a, ports: ['1:1'] } }");
-        assert_eq!(spec(&deploy(Some(&open)).0, "db"), spec(&new, "db"), "{ports} was added later");
-        let (kept, warns) = deploy(Some(&read));
-        assert_eq!((spec(&kept, "db"), warns), (spec(&read, "db"), stays_open), "{ports}");
     }
 }
 
 #[test]
-fn a_port_range_that_is_deployed_balanced_stays_so() {
+fn a_port_range_has_one_port_for_each_replica_in_any_order() {
     let read =
         |ports: &str| project(&format!("services: {{ db: {{ <<: *a, scale: 2, ports: [{ports}] }} }}"));
-    for (before, replica) in [("'1:9'", Some(2)), ("'1-2:9'", Some(2)), ("'1:9', '2:9'", None)] {
-        let mut stack = read("'1-2:9'");
-        let deployed = ("shop_db".to_owned(), spec(&read(before), "db").clone());
-        stack.keep_balanced_ranges(&[deployed].into(), 6);
-        let db = spec(&stack, "db");
-        assert_eq!(db.replica_behind(&db.ports[1]), replica, "{before}");
-    }
+    let stack = read("'3-4:10', '1-2:9'");
+    let db = spec(&stack, "db");
+    assert_eq!(db.replica_behind(&db.ports[1]), Some(2));
+    assert_eq!(db, spec(&read("'1-2:9', '3-4:10'"), "db"));
 }
 
 #[test]
@@ -614,29 +550,6 @@ fn a_project_is_rejected_if_it_needs_an_unreadable_variable() {
             (project::name(&input, &options).is_ok(), project::read(&input, &options).is_ok())
         });
         assert_eq!(found, expected, "{:?}", content.map(String::from_utf8_lossy));
-    }
-}
-
-#[test]
-fn preparation_adds_volume_affinities_only_for_masters_without_data_groups() {
-    for (level, affinities) in [(4, 1), (5, 0)] {
-        let mut stack =
-            project("services: { data: { <<: *a, volumes: [/v] }, app: { <<: *a, volumes_from: [data] } }");
-        let facts = DeploymentFacts {
-            used_ports: [].into(),
-            deployed: DeployedSpecs::new(),
-            running: DeployedSpecs::new(),
-            node_roles: Vec::new(),
-            stored_file: String::new(),
-            has_history: false,
-            level,
-        };
-        assert_eq!(
-            stack.required_facts(&facts.deployed),
-            RequiredFacts { level: true, ..RequiredFacts::default() }
-        );
-        stack.prepare(&facts, &mut Vec::new()).unwrap();
-        assert_eq!(spec(&stack, "app").placement.affinities.len(), affinities, "level {level}");
     }
 }
 

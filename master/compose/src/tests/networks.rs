@@ -57,42 +57,19 @@ fn balance_settings_choose_the_path() {
 }
 
 #[test]
-fn ipv6_applies_unless_the_stack_was_deployed_while_it_was_ignored() {
-    let file =
-        |flag: bool| stack(&format!("{}networks: {{ default: {{ enable_ipv6: {flag} }} }}\n", web("")));
-    for (deployed, stored, level, applies) in [
-        (None, None, 6, true),
-        (None, None, 5, false),
-        (Some(false), Some(false), 6, true),
-        (Some(false), Some(true), 6, false),
-        (Some(false), None, 6, false),
-        (Some(true), Some(true), 6, true),
-    ] {
-        let specs =
-            deployed.map(|flag| file(flag).services.remove(0).spec).map(|spec| (spec.name.clone(), spec));
-        let (mut new, text) = (file(true), stored.map(|flag| file(flag).export()).unwrap_or_default());
-        let warning = new.keep_ipv4_only(&specs.into_iter().collect(), &text, level);
-        assert_eq!(
-            warning.map(|one| one.path).as_deref(),
-            (!applies).then_some("networks.default.enable_ipv6")
-        );
-        assert_eq!(new.services[0].spec.networking.ipv6, applies);
-        assert_eq!(new.services[0].spec, file(applies).services[0].spec);
+fn only_the_members_of_an_ipv6_network_get_ipv6() {
+    for (body, flag, expected) in
+        [("networks: [a]", true, true), ("networks: [a]", false, false), ("", true, false)]
+    {
+        let stack = stack(&format!("{}networks: {{ a: {{ enable_ipv6: {flag} }} }}\n", web(body)));
+        assert_eq!(stack.services[0].spec.networking.ipv6, expected, "{body} {flag}");
     }
 }
 
 #[test]
-fn the_first_member_of_an_ipv6_network_that_was_declared_earlier_gets_ipv6() {
-    let file = |body: &str| stack(&format!("{}networks: {{ a: {{ enable_ipv6: true }} }}\n", web(body)));
-    let spec = file("").services.remove(0).spec;
-    let deployed = [(spec.name.clone(), spec)].into();
-    assert_eq!(file("networks: [a]").keep_ipv4_only(&deployed, &file("").export(), 6), None);
-}
-
-#[test]
-fn an_invalid_ipv6_flag_is_only_a_warning() {
+fn an_invalid_ipv6_flag_is_an_error() {
     let found = findings(&format!("{}networks: {{ default: {{ enable_ipv6: 2 }} }}\n", web("")));
-    assert!(found.contains("warning") && found.contains("ignored: use true or false"), "{found}");
+    assert!(!found.contains("warning") && found.contains("enable_ipv6: expected true or false"), "{found}");
 }
 
 #[test]

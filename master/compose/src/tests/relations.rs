@@ -10,34 +10,39 @@ fn spec<'a>(stack: &'a Stack, key: &str) -> &'a ServiceSpec {
 }
 
 /// The spec of a service with these keys, and whether a warning names it.
-fn completed(keys: &str, deployed: Option<&ServiceSpec>, level: u32) -> (ServiceSpec, bool) {
+fn completed(keys: &str, deployed: Option<&ServiceSpec>) -> (ServiceSpec, bool) {
     let mut stack = project(&format!("services: {{ load: {{ <<: *a, {keys} }} }}"));
     let deployed = deployed.into_iter().map(|spec| (spec.name.clone(), spec.clone())).collect();
-    let warning = stack.complete_restart_policies(&deployed, level);
+    let warning = stack.complete_restart_policies(&deployed);
     (spec(&stack, "load").clone(), warning.is_some_and(|one| one.to_string().ends_with(": load")))
 }
 
 #[test]
 fn a_new_service_without_a_restart_key_needs_evidence() {
-    for (keys, level, expected) in [
-        ("command: work", 6, (true, None, true)),
-        ("expose: [80]", 6, (true, None, true)),
-        ("ports: ['80:80']", 6, (true, None, false)),
-        ("restart: on-failure", 6, (false, None, false)),
-        ("command: work", 5, (false, Some(0), true)),
-        ("ports: ['80:80']", 5, (false, None, false)),
+    for (keys, expected) in [
+        ("command: work", (true, None, true)),
+        ("expose: [80]", (true, None, true)),
+        ("ports: ['80:80']", (true, None, false)),
+        ("restart: on-failure", (false, None, false)),
     ] {
-        let (ServiceSpec { restart, .. }, is_named) = completed(keys, None, level);
-        assert_eq!((restart.only_servers, restart.max_attempts, is_named), expected, "{keys} {level}");
-        assert_eq!(restart.unhealthy_after.is_some(), level == 6);
+        let (ServiceSpec { restart, .. }, is_named) = completed(keys, None);
+        assert_eq!((restart.only_servers, restart.max_attempts, is_named), expected, "{keys}");
+        assert!(restart.unhealthy_after.is_some());
     }
 }
 
 #[test]
 fn a_deployed_service_keeps_its_policies() {
-    for (keys, level) in [("init: true", 5), ("init: true, restart: on-failure", 5), ("init: true", 6)] {
-        let (deployed, _) = completed(keys, None, level);
-        assert_eq!(completed("init: true", Some(&deployed), 6), (deployed, false), "{keys} {level}");
+    let (current, _) = completed("init: true", None);
+    // As releases before 0.6 stored a script and a server.
+    let stored = [Some(0), None].map(|max_attempts| {
+        let mut spec = current.clone();
+        (spec.restart.only_servers, spec.restart.unhealthy_after) = (false, None);
+        spec.restart.max_attempts = max_attempts;
+        spec
+    });
+    for deployed in stored.into_iter().chain([current]) {
+        assert_eq!(completed("init: true", Some(&deployed)), (deployed, false));
     }
 }
 
@@ -58,12 +63,10 @@ fn an_optional_dependency_is_marked() {
 #[test]
 fn volumes_from_has_an_affinity_where_no_data_binds_the_services() {
     for (path, count) in [("/opt/files", 0), ("/run/php", 1)] {
-        let mut stack = project(&format!(
+        let stack = project(&format!(
             "services: {{ php: {{ <<: *a, volumes: ['{path}:/s'] }}, web: {{ <<: *a, volumes_from: [php] }} }}"
         ));
         assert_eq!(spec(&stack, "web").placement.affinities.len(), count, "{path}");
-        stack.add_volume_affinities();
-        assert_eq!(spec(&stack, "web").placement.affinities.len(), 1, "{path}");
     }
 }
 

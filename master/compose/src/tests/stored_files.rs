@@ -77,17 +77,3 @@ secrets: { key: { environment: OUTSIDE } }",
     assert_eq!(super::stack(&stored).configs[0].spec, stack.configs[0].spec);
     assert!(stored.contains("v1.27") && !stored.contains("from outside"), "{stored}");
 }
-
-#[test]
-fn tmpfs_options_that_were_ignored_wait_for_another_change() {
-    let read = |settings: &str| project(&format!("services: {{ web: {{ <<: *a, {settings} }} }}"));
-    let (mut cluster, mut deployed) = (Cluster::routed(1), read("tmpfs: '/run:exec'"));
-    deployed.services[0].spec.container.clear_tmpfs_flags();
-    deploy(&mut cluster, &deployed);
-    for (settings, waiting) in
-        [("tmpfs: '/run:exec'", 1), ("tmpfs: '/run:exec,suid'", 0), ("tmpfs: '/run:exec', user: a", 0)]
-    {
-        let found = stored_file::with_ignored_tmpfs_flags(&cluster.state, &command(&read(settings)));
-        assert_eq!(found.len(), waiting, "{settings}");
-    }
-}

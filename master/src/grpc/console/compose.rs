@@ -2,7 +2,7 @@
 //!
 //! Invariant: the master's own files and environment variables are never read.
 
-use std::{io, path::Path};
+use std::{io, mem, path::Path, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_common::placement::constraint::ROLE_LABEL;
@@ -13,17 +13,16 @@ use skein_compose::{
     stack::{
         free_ports,
         image_pins::{CONCURRENT_QUERIES, DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage},
-        preparation::DeploymentFacts,
-        stored_file,
+        preparation::{self, DeploymentFacts, PreparationSite},
     },
     without_missing_files,
 };
-use skein_master_state::{ClusterState, status::ServiceStatus};
+use skein_master_state::ClusterState;
 use skein_proto::v1::{
     self, ComposeDialect, ReadComposeRequest, ReadComposeResponse, image_service_server::ImageService as _,
 };
 use tokio::sync::Semaphore;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 use crate::{blocking, grpc::Api};
 
@@ -33,12 +32,20 @@ const MAX_COMPOSE_FILES: usize = 16;
 /// Anchors let a small file expand to many megabytes, so only a few are read at a time.
 static COMPOSE_READERS: Semaphore = Semaphore::const_new(2);
 
-struct PreparedUpload {
-    stack: Stack,
+/// Prepares a stack without the user's checkout.
+struct Upload {
+    api: Api,
+    request: Arc<ReadComposeRequest>,
+    state: Arc<ClusterState>,
     /// The specs that the stack has in the cluster.
     deployed: DeployedSpecs,
-    /// The paths that could start empty, but are not in `empty_directories`.
-    unlisted: Vec<ProjectPath>,
+    /// Reported together with those of the images, so that the user sees all of them.
+    path_errors: Vec<Diagnostic>,
+}
+
+enum UploadError {
+    Files(Vec<Diagnostic>),
+    Call(Status),
 }
 
 /// Returns the stack with its images pinned, or the errors in the files.
@@ -47,47 +54,104 @@ pub(in crate::grpc) async fn read(
     request: ReadComposeRequest,
 ) -> Result<Result<Stack, Vec<Diagnostic>>, Status> {
     let permit = COMPOSE_READERS.acquire().await;
-    let state = api.linearizable_state().await?;
-    let (prepared, _permit) = blocking::run(move || (parse_and_prepare(&request, &state), permit)).await;
-    let PreparedUpload { mut stack, deployed, unlisted } = match prepared {
-        Ok(prepared) => prepared,
+    let (request, state) = (Arc::new(request), api.linearizable_state().await?);
+    let mut upload = Upload {
+        api: api.clone(),
+        request: request.clone(),
+        state: state.clone(),
+        deployed: DeployedSpecs::new(),
+        path_errors: Vec::new(),
+    };
+    let (parsed, _permit) = blocking::run(move || (parse(&request, &state), permit)).await;
+    let mut stack = match parsed {
+        Ok(stack) => stack,
         Err(findings) => return Ok(Err(findings)),
     };
-    let mut errors = pin_images(api, &mut stack, &deployed).await?;
-    errors.extend(stack.services.iter().flat_map(|service| needs_client(&stack, service, &unlisted)));
-    errors.extend(stack.unbuilt_services());
-    Ok(if errors.is_empty() { Ok(stack) } else { Err(errors) })
+    match preparation::prepare(&mut stack, &mut upload).await {
+        Ok(()) => Ok(Ok(stack)),
+        Err(UploadError::Files(findings)) => Ok(Err(findings)),
+        Err(UploadError::Call(status)) => Err(status),
+    }
 }
 
 pub(super) fn rejected(findings: &[Diagnostic]) -> ReadComposeResponse {
     ReadComposeResponse { findings: findings.iter().map(finding).collect(), ..Default::default() }
 }
 
-fn parse_and_prepare(
+impl Upload {
+    /// Keeps a step off the threads that serve calls, because its time grows with the stack.
+    async fn compute<T: Send + 'static>(
+        &self,
+        stack: &mut Stack,
+        step: fn(&mut Stack, &ReadComposeRequest, &ClusterState) -> Result<T, Vec<Diagnostic>>,
+    ) -> Result<T, UploadError> {
+        let (mut taken, request, state) = (mem::take(stack), self.request.clone(), self.state.clone());
+        let (result, changed) = blocking::run(move || (step(&mut taken, &request, &state), taken)).await;
+        *stack = changed;
+        result.map_err(UploadError::Files)
+    }
+}
+
+impl PreparationSite for Upload {
+    type Error = UploadError;
+
+    async fn adapt(&mut self, stack: &mut Stack) -> Result<(), UploadError> {
+        self.deployed = self.compute(stack, adapt).await?;
+        Ok(())
+    }
+
+    async fn settle_home(&mut self, stack: &mut Stack) -> Result<(), UploadError> {
+        self.compute(stack, |stack, _, state| check_proxies(stack, state)).await
+    }
+
+    async fn settle_files(&mut self, stack: &mut Stack) -> Result<(), UploadError> {
+        self.path_errors =
+            self.compute(stack, |stack, request, state| Ok(settle_paths(stack, request, state))).await?;
+        Ok(())
+    }
+
+    async fn pin_images(&mut self, stack: &mut Stack) -> Result<(), UploadError> {
+        let mut errors = pin_images(&self.api, stack, &self.deployed).await.map_err(UploadError::Call)?;
+        errors.append(&mut self.path_errors);
+        errors.extend(stack.unbuilt_services());
+        if errors.is_empty() { Ok(()) } else { Err(UploadError::Files(errors)) }
+    }
+}
+
+/// Returns the specs that the stack has in the cluster.
+fn adapt(
+    stack: &mut Stack,
     request: &ReadComposeRequest,
     state: &ClusterState,
-) -> Result<PreparedUpload, Vec<Diagnostic>> {
-    let mut stack = parse(request, state)?;
-    let proxies = stack.unplaced_proxies();
-    if !proxies.is_empty() && state.node_count() > 1 && state.volumes().project_home(&stack.name).is_none() {
-        return Err(proxies);
-    }
-    let facts = deployment_facts(state, &stack.name);
-    let mut warnings = Vec::new();
+) -> Result<DeployedSpecs, Vec<Diagnostic>> {
+    let (facts, mut warnings) = (deployment_facts(state, &stack.name), Vec::new());
     if request.dialect() == ComposeDialect::Unspecified && !stack.is_project && facts.deployed.is_empty() {
-        warnings.extend(restart_warning(&stack));
+        warnings.extend(restart_warning(stack));
     }
+    stack.adapt(&facts, &mut warnings)?;
+    stack.warnings.extend(warnings);
+    Ok(facts.deployed)
+}
+
+/// An upload cannot give the project a home, which would decide the node of its proxies.
+fn check_proxies(stack: &Stack, state: &ClusterState) -> Result<(), Vec<Diagnostic>> {
+    let proxies = stack.unplaced_proxies();
+    let has_node = state.node_count() <= 1 || state.volumes().project_home(&stack.name).is_some();
+    if proxies.is_empty() || has_node { Ok(()) } else { Err(proxies) }
+}
+
+/// Returns an error for each mount that only the CLI could fill.
+fn settle_paths(stack: &mut Stack, request: &ReadComposeRequest, state: &ClusterState) -> Vec<Diagnostic> {
     let lacks_checkout = !has_checkout(state, &stack.name);
     let (listed, unlisted): (Vec<_>, Vec<_>) = stack
         .paths
         .iter()
-        .filter(|path| lacks_checkout && can_start_empty(path, &stack, request))
+        .filter(|path| lacks_checkout && can_start_empty(path, stack, request))
         .cloned()
         .partition(|path| is_listed_as_empty(path, request));
-    warnings.extend(accept_empty_directories(&mut stack, listed));
-    stack.prepare(&facts, &mut warnings)?;
+    let warnings = accept_empty_directories(stack, listed);
     stack.warnings.extend(warnings);
-    Ok(PreparedUpload { stack, deployed: facts.deployed, unlisted })
+    stack.services.iter().flat_map(|service| needs_client(stack, service, &unlisted)).collect()
 }
 
 /// Files that were written for `docker compose` often have a command that must run only once.
@@ -149,25 +213,13 @@ fn can_start_empty(path: &ProjectPath, stack: &Stack, request: &ReadComposeReque
 }
 
 fn deployment_facts(state: &ClusterState, stack: &str) -> DeploymentFacts {
-    let (mut deployed, mut running) = (DeployedSpecs::new(), DeployedSpecs::new());
-    for service in state.services().filter(|one| one.spec.stack() == stack) {
-        let spec = service.spec.as_ref();
-        deployed.insert(spec.name.clone(), spec.clone());
-        if ServiceStatus::of(state, service).running > 0 {
-            running.insert(spec.name.clone(), spec.clone());
-        }
-    }
+    let own = state.services().filter(|one| one.spec.stack() == stack);
     let roles = state
         .nodes()
         .map(|node| node.labels.get(ROLE_LABEL).or(node.description.labels.get(ROLE_LABEL)).cloned());
-    let latest = state.deployments(stack).last();
     DeploymentFacts {
-        deployed,
-        running,
+        deployed: own.map(|one| (one.spec.name.clone(), one.spec.as_ref().clone())).collect(),
         node_roles: roles.collect(),
-        stored_file: latest.map(|latest| stored_file::of_deployment(state, latest)).unwrap_or_default(),
-        has_history: latest.is_some(),
-        level: state.level().number(),
         used_ports: free_ports::used_by(state.services().map(|one| &*one.spec)),
     }
 }
@@ -187,7 +239,7 @@ fn parse(request: &ReadComposeRequest, state: &ClusterState) -> Result<Stack, Ve
     let mut files = Vec::new();
     for name in &request.compose_files {
         let bytes = read_file(&root.join(name)).map_err(|error| file_error(name, error))?;
-        let text = encoding::decode(bytes).map_err(|error| file_error(name, error))?;
+        let text = encoding::decode(&bytes).map_err(|error| file_error(name, error))?;
         files.push(ComposeSource { name: name.clone(), text });
     }
     let first_path = root.join(first);
@@ -264,11 +316,7 @@ async fn resolve(api: &Api, query: ImageQuery) -> Result<(ImageQuery, ResolvedIm
     let request =
         v1::ResolveImageRequest { image, stack, pushed_only, reuse_known, constraints, remember: false };
     let v1::ResolveImageResponse { reference, error, on_nodes, missing_on_nodes, differs_on_nodes, .. } =
-        match api.resolve_image(Request::new(request)).await {
-            // The leader has not been upgraded yet.
-            Err(status) if status.code() == Code::Unimplemented => v1::ResolveImageResponse::default(),
-            response => response?.into_inner(),
-        };
+        api.resolve_image(Request::new(request)).await?.into_inner();
     Ok((query, ResolvedImage { reference, error, on_nodes, missing_on_nodes, differs_on_nodes }))
 }
 

@@ -141,7 +141,7 @@ impl Api {
         let kind = CommandKind::ControlStack(command.clone());
         let written = self.run_with_storage(&write, kind, intent).await?;
         let mut services = written.state.selected_by(&command);
-        // Before a stack's first deployment, the CLI uses a dry run to find out whether the masters can stop services.
+        // The CLI of 0.7 sends a dry run before a stack's first deployment, to find out whether this call exists.
         if matches!(command.action, StackAction::Stop) && services.is_empty() && !validate_only {
             return Err(no_services(&command.stack));
         }

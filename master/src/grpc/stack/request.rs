@@ -16,7 +16,7 @@ use skein_compose::{Diagnostic, Severity, Stack, StackFile, stack::stored_file};
 use skein_master_consensus::store::ProposeError;
 use skein_master_planner::deployments::restarts::RestartRules;
 use skein_master_state::{
-    Capability, ClusterState, Rejection,
+    ClusterState, Rejection,
     access::AccessCommand,
     workloads::deployments::{DeployStack, DeploymentInfo, add_under},
 };
@@ -99,9 +99,8 @@ impl Api {
         let hashed: Vec<_> =
             secrets.iter().map(|secret| (&secret.name, &secret.labels, hash(secret))).collect();
         let (request_id, validate_only) = (request.request_id, request.validate_only);
-        // The specs of an upload depend on the state and on registries, so they can differ in a retry. During an
-        // upgrade, the fingerprint must be the one that earlier versions compute.
-        let write = if let Some(upload) = upload.filter(|_| state.supports(Capability::RequestScopes)) {
+        // The specs of an upload depend on the state and on registries, so they can differ in a retry.
+        let write = if let Some(upload) = upload {
             let files =
                 key.as_ref().map_or(upload, |key| sealing::fingerprint(key, &deploy.stack, &upload.0));
             let DeployStack { stack, prune, keep, stopped, stop_timeout, info, .. } = &deploy;
@@ -199,7 +198,7 @@ fn decode_services(
     services
 }
 
-/// A request without a renewal keeps the fingerprint that 0.6 computes, because its retry may reach such a master.
+/// The log stores the fingerprint, and a retry may reach a master of 0.7, so the hashed values must not change.
 fn write_options(
     checks: RequestValidator,
     request_id: String,
@@ -232,7 +231,7 @@ fn check_secrets(secrets: &[ConfigSpec], found: &mut Violations) {
 
 /// Identifies uploaded files and how they are read. They may contain secrets, so the result must not be stored.
 pub(super) fn upload_digest(upload: &v1::ReadComposeRequest) -> Digest {
-    // A retry may reach a master of 0.6, which does not know the last two fields.
+    // A retry may reach a master of 0.7, which omits the last two fields.
     let v1::ReadComposeRequest {
         files,
         compose_files,
@@ -250,22 +249,14 @@ pub(super) fn upload_digest(upload: &v1::ReadComposeRequest) -> Digest {
 /// Applies what depends on the state, and so must not enter the request's fingerprint. Returns warnings.
 fn adapt_to_stack(state: &ClusterState, deploy: &mut DeployStack, spare_bytes: usize) -> Vec<String> {
     let (changed, mut warnings) = (state.changed_by_hand(&deploy.stack), Vec::new());
-    let mut warn = |position: usize, text: &str| warnings.push(format!("services[{position}]: {text}"));
     for (position, spec) in deploy.services.iter_mut().enumerate() {
         if changed.contains(spec.name.as_str()) {
-            warn(position, &format!("this replaces what was changed in {} with other commands", spec.name));
-        }
-        if legacy::ignores_tmpfs_flags(state, spec) {
-            warn(
-                position,
-                "tmpfs options such as exec are ignored until the upgrade of the masters is complete",
-            );
+            warnings.push(format!(
+                "services[{position}]: this replaces what was changed in {} with other commands",
+                spec.name
+            ));
         }
         adapt_to_cluster(state, spec);
-    }
-    for position in stored_file::with_ignored_tmpfs_flags(state, deploy) {
-        Arc::make_mut(&mut deploy.services[position]).container.clear_tmpfs_flags();
-        warn(position, "its containers still lack the tmpfs options: run skein compose up --force-recreate");
     }
     let whole = stored_file::for_command(state, deploy);
     if whole.len() <= deploy.info.compose_file.len() + spare_bytes {

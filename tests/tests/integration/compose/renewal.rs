@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use skein_proto::v1::{
-    DeployStackRequest, DeployedChange, RenewalOptions, stack_service_client::StackServiceClient,
+    DeployStackRequest, DeployedChange, RenewalOptions, SaveBackupRequest,
+    backup_service_client::BackupServiceClient, stack_service_client::StackServiceClient,
 };
 
 use super::{Shop, wait_for};
@@ -59,9 +60,8 @@ async fn an_upload_reruns_services_and_restarts_dependents_only_on_request() -> 
     shop.cluster.stop().await
 }
 
-/// The CLI takes the same steps with masters before 0.7.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_cli_takes_all_steps_itself_if_a_mode_change_must_wait_for_a_container() -> Result<()> {
+async fn a_mode_change_stops_a_container_that_never_starts_only_for_a_valid_deployment() -> Result<()> {
     const WEB: &str = "web: { image: 'a:1', depends_on: { db: { restart: true } } }";
     let shop = Shop::up(&format!("db: {{ image: 'a:1' }}, {WEB}")).await?;
     let (engine, others) = (shop.cluster.engine("n1")?, format!("seed: {{ image: 'a:1' }}, {WEB}"));
@@ -74,10 +74,34 @@ async fn the_cli_takes_all_steps_itself_if_a_mode_change_must_wait_for_a_contain
     wait_for(&shop, "{{.Service}}={{.State}}", "probe=created").await?;
 
     let probe = "probe: { image: 'a:1', deploy: { mode: global } }";
+    shop.write(&format!("db: {{ image: 'a:1', deploy: {{ mode: global }} }}, {probe}, {others}"))?;
+    shop.fails("compose up -d", "shop_db: spec.mode cannot be changed").await?;
     shop.write(&format!("db: {{ image: 'a:1', command: new }}, {probe}, {others}"))?;
+    assert!(shop.succeeds("compose --dry-run up -d").await?.contains("shop_probe would be recreated"));
+    let untouched = shop.cluster.client.service("shop_probe").await?;
+    assert!(!untouched.stopped && !untouched.deleting);
+
     let printed = shop.succeeds("compose up -d").await?;
     for change in ["probe being removed", "probe created", "seed updated", "web updated"] {
         assert!(printed.contains(change), "{printed}");
     }
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mode_change_during_a_recovery_is_rejected_without_touching_the_service() -> Result<()> {
+    let mut shop = Shop::up("db: { image: 'a:1' }, probe: { image: 'a:1', scale: 0 }").await?;
+    let mut backups = BackupServiceClient::new(shop.cluster.client.master(0));
+    let (mut parts, mut backup) =
+        (backups.save_backup(SaveBackupRequest::default()).await?.into_inner(), Vec::new());
+    while let Some(part) = parts.message().await? {
+        backup.extend_from_slice(&part.content);
+    }
+    shop.cluster.restore_master(0, &backup).await?;
+    shop.cluster.leader().await?;
+    shop.write("db: { image: 'a:1' }, probe: { image: 'a:1', deploy: { mode: global } }")?;
+    shop.fails("compose up -d", "run skein recovery finish first").await?;
+    let untouched = shop.cluster.client.service("shop_probe").await?;
+    assert!(!untouched.stopped && !untouched.deleting);
     shop.cluster.stop().await
 }

@@ -57,16 +57,6 @@ pub fn check_files(stack: &Stack) -> Result<(), Failure> {
     if errors.is_empty() { Ok(()) } else { Err(Failure::File(errors)) }
 }
 
-/// Whether the masters only reject the current versions of certificates that this deployment replaces.
-pub fn concerns_replaced_files(failure: &Failure, stack: &Stack, service: &StackService) -> bool {
-    let Failure::Refused(refusal) = failure else { return false };
-    let is_replaced = |rejected: &str| {
-        tls_fields(service)
-            .any(|(field, tls)| field == rejected && content(stack, &tls.certificate).is_some())
-    };
-    !refusal.fields.is_empty() && refusal.fields.iter().all(|(field, _)| is_replaced(field))
-}
-
 /// Sets `acme.agree` if the stack needs it and the user agrees, with the flag or at a prompt.
 pub async fn agree_to_terms(app: &App, stack: &Stack, has_flag: bool) -> Result<(), Failure> {
     if automatic_hosts(stack).is_empty() {
@@ -107,7 +97,7 @@ async fn warn_of_invalid_certificates(app: &App, stack: &Stack) {
     if stack.services.iter().flat_map(tls_fields).all(|(_, tls)| tls.acme.is_some()) {
         return;
     }
-    // Masters of version 0.2 have no such list.
+    // The deployment has succeeded, and this user may not be allowed to list certificates.
     for certificate in app.api.certificates().await.unwrap_or_default() {
         let is_used = stack.services.iter().any(|service| certificate.services.contains(&service.spec.name));
         if is_used && certificate.state() == CertificateState::Invalid {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use skein_proto::{convert::duration_to_wire, v1};
+
 use crate::{compose_files, images::ResolveArgs, progress::WaitArgs};
 
 #[derive(Debug, Default, clap::Args)]
@@ -50,4 +52,23 @@ pub struct DeploymentOptions {
     /// Fail if a host with `tls: auto` gets no certificate.
     #[arg(skip)]
     pub requires_certificates: bool,
+}
+
+impl DeploymentOptions {
+    /// The fields of the request that do not come from the files.
+    pub fn request(&self, renewal: Option<v1::RenewalOptions>) -> v1::DeployStackRequest {
+        v1::DeployStackRequest {
+            renewal,
+            prune: self.prune,
+            stopped: self.stopped.clone(),
+            stop_timeout: self.stop_timeout.map(duration_to_wire),
+            accept_storage_change: self.accept_storage_change,
+            message: self.message.clone(),
+            rollback_on_failure: self.rollback_on_failure,
+            monitor: self.wait_monitor.map(duration_to_wire),
+            plan_etag: self.plan_etag.clone(),
+            validate_only: self.dry_run,
+            ..Default::default()
+        }
+    }
 }

@@ -1,46 +1,112 @@
-//! Collects the facts for [`Stack::prepare`] through the API.
+//! Takes the steps of [`preparation::prepare`] with the user's checkout and the API.
 
 use std::collections::BTreeSet;
 
 use skein_common::placement::constraint::ROLE_LABEL;
 use skein_compose::{
     STACK_LABEL, Stack,
-    stack::{free_ports, preparation::DeploymentFacts},
+    stack::{
+        free_ports,
+        preparation::{self, DeploymentFacts, PreparationSite},
+    },
 };
 use skein_proto::v1::{Node, Service};
-use tonic::Code;
 
-use super::https;
-use crate::{app::App, failure::Failure, images};
+use super::{https, size_limit};
+use crate::{
+    app::App,
+    failure::Failure,
+    images,
+    transfer::{self, HomeOptions, SettledHome},
+};
 
-/// Adapts a stack that was read from files to the cluster, and returns the services that it has there.
-pub async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, Failure> {
-    https::check_files(stack)?;
-    let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
-    let facts = fetch_facts(app, stack, &known).await?;
-    let mut warnings = Vec::new();
-    let result = stack.prepare(&facts, &mut warnings);
-    for warning in warnings {
-        app.terminal.print_stderr(&warning.to_string());
-    }
-    result.map_err(Failure::File)?;
-    Ok(known)
+/// The flags of a command that concern the project's paths.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PreparationOptions {
+    pub home: HomeOptions,
+    /// The stack is for a deployment or its dry run, so the command checks and reports where its data will be.
+    pub deploys: bool,
+    pub prune: bool,
+    /// Nothing is sent.
+    pub dry_run: bool,
 }
 
-async fn fetch_facts(app: &App, stack: &Stack, known: &[Service]) -> Result<DeploymentFacts, Failure> {
-    let deployed = images::deployed_specs(known);
-    let required = stack.required_facts(&deployed);
-    let running = known.iter().filter(|one| one.status.as_ref().is_some_and(|status| status.running > 0));
-    let nodes = if required.node_roles { app.api.nodes().await? } else { Vec::new() };
-    Ok(DeploymentFacts {
-        deployed,
-        running: running.filter_map(images::spec_of).map(|spec| (spec.name.clone(), spec)).collect(),
-        node_roles: nodes.iter().map(role).collect(),
-        stored_file: if required.stored_file { stored_file(app, &stack.name).await? } else { String::new() },
-        has_history: required.has_history && has_history(app, &stack.name).await?,
-        level: if required.level { app.api.status().await?.level } else { 0 },
-        used_ports: if required.used_ports { used_ports(app).await? } else { BTreeSet::new() },
-    })
+/// What the cluster has of a prepared stack.
+#[derive(Default)]
+pub struct Prepared {
+    pub known: Vec<Service>,
+    pub home: SettledHome,
+}
+
+struct Checkout<'a, PinImages> {
+    app: &'a App,
+    options: PreparationOptions,
+    pin_images: PinImages,
+    prepared: Prepared,
+}
+
+/// `pin_images` has the command's rules for builds and pulls, and gets the deployed services.
+pub async fn prepare(
+    app: &App,
+    stack: &mut Stack,
+    options: PreparationOptions,
+    pin_images: impl AsyncFn(&mut Stack, &[Service]) -> Result<(), Failure>,
+) -> Result<Prepared, Failure> {
+    size_limit::check_specs(stack)?;
+    https::check_files(stack)?;
+    let mut checkout = Checkout { app, options, pin_images, prepared: Prepared::default() };
+    preparation::prepare(stack, &mut checkout).await?;
+    if options.deploys {
+        Box::pin(checkout.prepared.home.report(app, stack)).await?;
+    }
+    Ok(checkout.prepared)
+}
+
+impl<PinImages> PreparationSite for Checkout<'_, PinImages>
+where
+    PinImages: AsyncFn(&mut Stack, &[Service]) -> Result<(), Failure>,
+{
+    type Error = Failure;
+
+    async fn adapt(&mut self, stack: &mut Stack) -> Result<(), Failure> {
+        let (app, required) = (self.app, stack.required_facts());
+        self.prepared.known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        let nodes = if required.node_roles { app.api.nodes().await? } else { Vec::new() };
+        let facts = DeploymentFacts {
+            deployed: images::deployed_specs(&self.prepared.known),
+            node_roles: nodes.iter().map(role).collect(),
+            used_ports: if required.used_ports { used_ports(app).await? } else { BTreeSet::new() },
+        };
+        let mut warnings = Vec::new();
+        let result = stack.adapt(&facts, &mut warnings);
+        for warning in warnings {
+            app.terminal.print_stderr(&warning.to_string());
+        }
+        result.map_err(Failure::File)
+    }
+
+    async fn settle_home(&mut self, stack: &mut Stack) -> Result<(), Failure> {
+        let (PreparationOptions { home, deploys, prune, .. }, known) = (self.options, &self.prepared.known);
+        self.prepared.home = Box::pin(transfer::settle_home(self.app, stack, known, home)).await?;
+        if deploys {
+            Box::pin(transfer::check_paths(self.app, stack, known, prune, home.accepts_change)).await?;
+        }
+        Ok(())
+    }
+
+    async fn settle_files(&mut self, stack: &mut Stack) -> Result<(), Failure> {
+        if self.options.dry_run {
+            Box::pin(transfer::preview_files(self.app, stack)).await?;
+        } else {
+            Box::pin(transfer::files(self.app, stack)).await?;
+        }
+        self.prepared.home.keep_unchanged(stack);
+        Ok(())
+    }
+
+    async fn pin_images(&mut self, stack: &mut Stack) -> Result<(), Failure> {
+        Box::pin((self.pin_images)(stack, &self.prepared.known)).await
+    }
 }
 
 pub async fn used_ports(app: &App) -> Result<BTreeSet<u16>, Failure> {
@@ -50,22 +116,4 @@ pub async fn used_ports(app: &App) -> Result<BTreeSet<u16>, Failure> {
 fn role(node: &Node) -> Option<String> {
     let of_agent = node.description.as_ref().and_then(|description| description.labels.get(ROLE_LABEL));
     node.labels.get(ROLE_LABEL).or(of_agent).cloned()
-}
-
-async fn stored_file(app: &App, stack: &str) -> Result<String, Failure> {
-    match app.api.deployed_definition(stack, 0).await {
-        Err(failure) if is_unrecorded(&failure) => Ok(String::new()),
-        latest => Ok(latest?.0.compose_file),
-    }
-}
-
-async fn has_history(app: &App, stack: &str) -> Result<bool, Failure> {
-    match app.api.deployments(stack).await {
-        Err(failure) if is_unrecorded(&failure) => Ok(false),
-        history => Ok(!history?.deployments.is_empty()),
-    }
-}
-
-fn is_unrecorded(failure: &Failure) -> bool {
-    matches!(failure, Failure::Refused(why) if matches!(why.code, Code::NotFound | Code::Unimplemented))
 }

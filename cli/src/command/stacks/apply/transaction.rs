@@ -1,15 +1,16 @@
 //! Sends a whole stack to the masters in one call.
+//!
+//! Invariant: configs and secrets that do not fit are sent ahead only after the masters have validated the deployment.
 
-use prost::Message as _;
 use skein_compose::{STACK_LABEL, Stack, StackFile};
-use skein_output::{
-    service::name,
-    text::{bytes, printable},
-};
-use skein_proto::{MAX_DEPLOYMENT_BYTES, v1};
-use tonic::{Code, Status};
+use skein_output::{service::name, text::printable};
+use skein_proto::v1;
+use tonic::Status;
 
-use super::files;
+use super::{
+    files,
+    size_limit::{self, Overflow},
+};
 use crate::{
     app::App,
     failure::{ApiRejection, Failure},
@@ -17,13 +18,6 @@ use crate::{
 
 /// The reason with which a deployment is rejected after a concurrent change.
 pub const STALE_PLAN: &str = "STALE_PLAN";
-
-/// What became of a deployment.
-pub enum Submission {
-    Accepted(Box<v1::DeployStackResponse>),
-    /// Nothing was changed, and the services can only be sent one by one. Contains the reason.
-    Unsupported(String),
-}
 
 /// `options` has the fields of the request that do not come from the files.
 ///
@@ -33,14 +27,12 @@ pub async fn submit(
     app: &App,
     stack: &Stack,
     options: v1::DeployStackRequest,
-) -> Result<Submission, Failure> {
-    let submission = send(app, stack, options).await?;
-    if let Submission::Accepted(response) = &submission {
-        for warning in &response.warnings {
-            app.terminal.print_stderr(&printable(&stack.locate_warning(warning).to_string()));
-        }
+) -> Result<v1::DeployStackResponse, Failure> {
+    let response = Box::pin(send(app, stack, options)).await?;
+    for warning in &response.warnings {
+        app.terminal.print_stderr(&printable(&stack.locate_warning(warning).to_string()));
     }
-    Ok(submission)
+    Ok(response)
 }
 
 /// Returns an etag that is valid only while the services of `stack` are as in `known`.
@@ -53,10 +45,8 @@ pub async fn etag_of(
     known: &[v1::Service],
     options: v1::DeployStackRequest,
 ) -> Result<String, Failure> {
-    let etag = match send(app, stack, v1::DeployStackRequest { validate_only: true, ..options }).await? {
-        Submission::Accepted(response) => response.plan_etag,
-        Submission::Unsupported(_) => String::new(),
-    };
+    let trial = v1::DeployStackRequest { validate_only: true, ..options };
+    let etag = Box::pin(send(app, stack, trial)).await?.plan_etag;
     // The etag covers the changes from now on, and this comparison the earlier ones.
     let current = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     let mut names = stack.services.iter().map(|one| &one.spec.name);
@@ -74,16 +64,6 @@ fn version<'a>(
 ) -> Option<(&'a str, Option<&'a v1::ServiceSpec>, bool)> {
     let service = services.iter().find(|one| name(one) == wanted && !one.deleting)?;
     Some((&service.id, service.spec.as_ref(), service.stopped))
-}
-
-/// Whether one call can carry the whole stack.
-pub fn is_within_limit(stack: &Stack, options: v1::DeployStackRequest) -> bool {
-    fits(&request_for(stack, options))
-}
-
-fn fits(request: &v1::DeployStackRequest) -> bool {
-    // The margin is for the request ID.
-    request.encoded_len() + 256 <= MAX_DEPLOYMENT_BYTES
 }
 
 fn request_for(stack: &Stack, options: v1::DeployStackRequest) -> v1::DeployStackRequest {
@@ -106,29 +86,97 @@ fn request_for(stack: &Stack, options: v1::DeployStackRequest) -> v1::DeployStac
 ///
 /// # Errors
 /// As [`submit`].
-pub async fn send(app: &App, stack: &Stack, options: v1::DeployStackRequest) -> Result<Submission, Failure> {
+pub async fn send(
+    app: &App,
+    stack: &Stack,
+    options: v1::DeployStackRequest,
+) -> Result<v1::DeployStackResponse, Failure> {
     let mut request = request_for(stack, options);
-    if !fits(&request) && !request.validate_only {
-        // Configs are immutable, and have no effect until a service uses them.
-        files::create_configs(app, &files::missing(app, stack).await?.configs).await?;
-        request.keep.extend(request.configs.drain(..).map(|config| config.name));
+    let overflow = size_limit::fit(stack, &mut request)?;
+    let mut response = if overflow.configs.is_empty() && overflow.secrets.is_empty() {
+        call(app, stack, request).await?
+    } else {
+        Box::pin(send_in_parts(app, stack, request, &overflow)).await?
+    };
+    if overflow.compose_file {
+        let warning =
+            "services: the history has no room for the Compose file, so skein stack export cannot show it";
+        response.warnings.push(warning.to_owned());
     }
-    if !fits(&request) {
-        let limit = bytes(MAX_DEPLOYMENT_BYTES as u64);
-        return Ok(Submission::Unsupported(format!(
-            "the stack exceeds the limit of {limit} for one deployment"
-        )));
+    Ok(response)
+}
+
+/// `request` lists the files of the `overflow` without their content.
+async fn send_in_parts(
+    app: &App,
+    stack: &Stack,
+    mut request: v1::DeployStackRequest,
+    overflow: &Overflow,
+) -> Result<v1::DeployStackResponse, Failure> {
+    let missing = files::missing_configs(app, stack, &overflow.configs).await?;
+    let stored = match app.api.secrets().await {
+        Err(failure) if files::lacks_cluster_key(&failure) => Vec::new(),
+        stored => stored?,
+    };
+    // For the validation, an empty file stands in for each one that does not exist yet.
+    let configs = names(&overflow.configs).filter(|name| missing.iter().all(|one| one.name != *name));
+    let secrets: Vec<_> =
+        names(&overflow.secrets).filter(|name| stored.iter().any(|one| one.name == *name)).collect();
+    refer_to_stored(&mut request, &Vec::from_iter(configs), &secrets);
+    let mut trial =
+        call(app, stack, v1::DeployStackRequest { validate_only: true, ..request.clone() }).await?;
+    if request.validate_only {
+        trial.warnings.extend(secrets.iter().map(|name| {
+            format!(
+                "secrets: the stack is too large to compare {name}: if it has changed, it replaces its users"
+            )
+        }));
+        return Ok(trial);
     }
+    files::create_configs(app, &missing).await?;
+    let deferred = files::set_secrets(app, stack, &overflow.secrets).await?;
+    let [configs, secrets] = [&overflow.configs, &overflow.secrets].map(|all| Vec::from_iter(names(all)));
+    refer_to_stored(&mut request, &configs, &secrets);
+    let mut response = call(app, stack, request).await?;
+    for spec in deferred {
+        // This reaches the services that use the secret, but are not part of the deployment.
+        app.api.set_secret(&spec.name, spec.labels.clone(), spec.content.to_vec(), false).await?;
+        response.warnings.push(format!(
+            "secrets: the stack is too large to include {}, so a rollback keeps its new version",
+            spec.name
+        ));
+    }
+    Ok(response)
+}
+
+fn names(files: &[StackFile]) -> impl Iterator<Item = &str> {
+    files.iter().map(|file| file.spec.name.as_str())
+}
+
+/// Makes the deployment use what the cluster has under these names, instead of defining it.
+fn refer_to_stored(request: &mut v1::DeployStackRequest, configs: &[&str], secrets: &[&str]) {
+    for (defined, names) in [(&mut request.configs, configs), (&mut request.secrets, secrets)] {
+        let stored = defined.extract_if(.., |one| names.contains(&one.name.as_str()));
+        request.keep.extend(stored.map(|one| one.name));
+    }
+}
+
+async fn call(
+    app: &App,
+    stack: &Stack,
+    request: v1::DeployStackRequest,
+) -> Result<v1::DeployStackResponse, Failure> {
+    let defined = |files: &[v1::ConfigSpec]| Vec::from_iter(files.iter().map(|one| one.name.clone()));
+    let (configs, secrets) = (defined(&request.configs), defined(&request.secrets));
     match app.api.deploy_stack(request).await {
-        Ok(response) => Ok(Submission::Accepted(Box::new(response))),
-        Err(Failure::Refused(refusal))
-            if refusal.code == Code::Unimplemented || refusal.reason == "UPGRADE_INCOMPLETE" =>
-        {
-            Ok(Submission::Unsupported("the upgrade of the masters to 0.4 is not complete".to_owned()))
+        Err(Failure::Refused(refusal)) if !refusal.fields.is_empty() => {
+            // The fields count only the files that the request defines.
+            let mut sent = stack.clone();
+            sent.configs.retain(|one| configs.contains(&one.spec.name));
+            sent.secrets.retain(|one| secrets.contains(&one.spec.name));
+            let fields = refusal.fields.into_iter();
+            Err(Failure::File(fields.map(|(field, message)| sent.locate(&field, message)).collect()))
         }
-        Err(Failure::Refused(refusal)) if !refusal.fields.is_empty() => Err(Failure::File(
-            refusal.fields.into_iter().map(|(field, message)| stack.locate(&field, message)).collect(),
-        )),
-        Err(failure) => Err(failure),
+        result => result,
     }
 }

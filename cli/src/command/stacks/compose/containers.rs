@@ -21,7 +21,6 @@ use crate::{
         exec,
     },
     failure::Failure,
-    legacy::capabilities,
     project::Project,
 };
 
@@ -179,10 +178,7 @@ pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<(), Fa
         process.overrides(app, &command)?;
     let connect_to = Some(ConnectTo::Detached(v1::DetachedCommand { command }));
     let start = v1::ExecStart { target, user, working_dir, environment, connect_to, ..Default::default() };
-    exec::connect(app, start)
-        .await
-        .map(drop)
-        .map_err(|failure| capabilities::explain_old_masters(failure, "exec --detach", "0.5"))
+    exec::connect(app, start).await.map(drop)
 }
 
 pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<(), Failure> {
@@ -277,10 +273,7 @@ pub async fn top(app: &App, project: &Project, args: &TopArgs) -> Result<(), Fai
     for one in running_in(app, project, &args.names).await? {
         let stream = ContainerStream::open(app, &one.id, ConnectTo::Processes(v1::ProcessList {})).await;
         let mut table = Vec::new();
-        stream
-            .map_err(|failure| capabilities::explain_old_masters(failure, "top", "0.5"))?
-            .copy_both_ways(empty(), &mut table)
-            .await?;
+        stream?.copy_both_ways(empty(), &mut table).await?;
         let table = String::from_utf8_lossy(&table);
         if lines.is_empty() {
             lines.extend(table.lines().next().map(|titles| format!("SERVICE\t#\t{titles}")));

@@ -2,11 +2,10 @@
 //!
 //! Invariant: a dry run builds, sends and removes nothing.
 
-mod legacy;
+mod mode_changes;
 
 use std::{
     collections::BTreeSet,
-    mem::discriminant,
     time::{Duration, SystemTime},
 };
 
@@ -17,7 +16,6 @@ use skein_compose::{
     RESTARTED, Stack, StackService,
     stack::image_pins::{ResolveWhen, pinned_name},
 };
-use skein_master_state::Capability;
 use skein_output::service::{name, state};
 use skein_proto::v1::{
     DeployStackRequest, Deployment, JobPhase, JobRun, RenewalOptions, RestartDependency, RunState, Service,
@@ -27,10 +25,7 @@ use super::{activity::is_active, pull};
 use crate::{
     app::App,
     command::{
-        stacks::apply::{
-            self, DeploymentOptions,
-            transaction::{self, Submission},
-        },
+        stacks::apply::{self, DeploymentOptions, PreparationOptions, Prepared, transaction},
         workloads::service::parse_scale,
     },
     failure::Failure,
@@ -191,17 +186,34 @@ pub async fn prepare(
     args: &DeployArgs,
     dry_run: bool,
 ) -> Result<Vec<Service>, Failure> {
-    let known = apply::adapt(app, stack).await?;
     let follows = args.names.is_empty() && !args.no_recreate && !args.is_for_run;
-    let options = HomeOptions {
+    let home = HomeOptions {
         moves: args.move_home,
         fetches: !dry_run,
         follows,
         accepts_change: args.accept_storage_change,
     };
-    let home = Box::pin(transfer::settle_home(app, stack, &known, options)).await?;
-    Box::pin(transfer::check_paths(app, stack, &known, args.remove_orphans, args.accept_storage_change))
-        .await?;
+    let options = PreparationOptions { home, deploys: true, prune: args.remove_orphans, dry_run };
+    let images =
+        async |stack: &mut Stack, known: &[Service]| pin_images(app, stack, known, args, dry_run).await;
+    let Prepared { known, home } = Box::pin(apply::prepare(app, stack, options, images)).await?;
+    if !dry_run {
+        Box::pin(transfer::create_external_networks(app, stack)).await;
+    }
+    let returning = Box::pin(home.returning(app, stack)).await?;
+    for service in stack.services.iter_mut().filter(|one| returning.contains(&one.spec.name)) {
+        service.spec.container.labels.insert(RESTARTED.to_owned(), now());
+    }
+    if args.move_home && !dry_run { Box::pin(home.import(app, stack)).await } else { Ok(known) }
+}
+
+async fn pin_images(
+    app: &App,
+    stack: &mut Stack,
+    known: &[Service],
+    args: &DeployArgs,
+    dry_run: bool,
+) -> Result<(), Failure> {
     let is_recovery = app.api.status().await?.recovery_open;
     let build = match args {
         DeployArgs { build: true, .. } => BuildWhen::Always,
@@ -222,25 +234,13 @@ pub async fn prepare(
         pull::pin_pulled(app, stack, build == BuildWhen::Always).await?;
     }
     if !matches!(args.pull.as_deref(), Some("never" | "missing" | "if_not_present")) {
-        pull::follow_tags(app, stack, &known, resolve == ResolveWhen::Always).await?;
+        pull::follow_tags(app, stack, known, resolve == ResolveWhen::Always).await?;
     }
-    // Files come first, so that an unchanged service compares as equal when its image is resolved.
     if dry_run {
-        Box::pin(transfer::preview_files(app, stack)).await?;
-        home.keep_unchanged(stack);
-        Box::pin(preview_images(app, stack, &known, build, resolve)).await?;
+        Box::pin(preview_images(app, stack, known, build, resolve)).await
     } else {
-        Box::pin(transfer::create_external_networks(app, stack)).await;
-        Box::pin(transfer::files(app, stack)).await?;
-        home.keep_unchanged(stack);
-        Box::pin(transfer::images(app, stack, &known, build, resolve)).await?;
+        Box::pin(transfer::images(app, stack, known, build, resolve)).await
     }
-    Box::pin(home.report(app, stack)).await?;
-    let returning = Box::pin(home.returning(app, stack)).await?;
-    for service in stack.services.iter_mut().filter(|one| returning.contains(&one.spec.name)) {
-        service.spec.container.labels.insert(RESTARTED.to_owned(), now());
-    }
-    if args.move_home && !dry_run { Box::pin(home.import(app, stack)).await } else { Ok(known) }
 }
 
 async fn preview_images(
@@ -278,7 +278,7 @@ pub async fn to_stop(
 ) -> Result<Vec<String>, Failure> {
     let mut trial = stack.clone();
     apply_flags(&mut trial, known, args);
-    omit(&mut trial, &with_other_mode(stack, known));
+    omit(&mut trial, &mode_changes::find_all(stack, known));
     let mut kept: Vec<_> = known.iter().filter(|one| is_active(one)).map(name).collect();
     kept.retain(|name| trial.services.iter().any(|one| one.spec.name == *name));
     let request = DeployStackRequest {
@@ -287,9 +287,8 @@ pub async fn to_stop(
         accept_storage_change: args.accept_storage_change,
         ..Default::default()
     };
-    if !kept.is_empty()
-        && let Submission::Accepted(response) = Box::pin(transaction::send(app, &trial, request)).await?
-    {
+    if !kept.is_empty() {
+        let response = Box::pin(transaction::send(app, &trial, request)).await?;
         kept.retain(|name| {
             let [before, after] = [known, &response.services].map(|all| find(all, name).and_then(spec_of));
             before.zip(after).is_some_and(|(before, after)| before.can_reuse_instances(&after))
@@ -321,16 +320,12 @@ fn omit(stack: &mut Stack, services: &[Service]) {
 pub async fn submit(
     app: &App,
     stack: &mut Stack,
-    known: Vec<Service>,
+    mut known: Vec<Service>,
     args: &DeployArgs,
     options: &DeploymentOptions,
     starts: bool,
 ) -> Result<Option<Deployment>, Failure> {
-    if stack.services.is_empty() && !options.prune {
-        return Ok(None);
-    }
     apply_flags(stack, &known, args);
-    check_no_command(&with_other_mode(stack, &known), &known)?;
     let wire = |(service, dependency)| RestartDependency { service, dependency };
     let renewal = RenewalOptions {
         change_modes: true,
@@ -338,44 +333,11 @@ pub async fn submit(
         restart_dependents: starts && !args.is_for_run,
         restart_dependencies: stack.restart_dependencies().map(wire).collect(),
     };
-    if Capability::DeploymentRenewal.is_enabled_at(app.api.status().await?.level)
-        && transaction::is_within_limit(
-            stack,
-            DeployStackRequest { renewal: Some(renewal.clone()), ..Default::default() },
-        )
-    {
-        match Box::pin(apply::start(app, stack, &known, options, Some(renewal.clone()))).await {
-            // A change of mode must wait for a container to stop or a recovery to finish, which one command cannot do.
-            Err(Failure::Refused(why)) if why.is_busy => {}
-            result => return result,
-        }
+    Box::pin(mode_changes::make_way(app, stack, &mut known, options, &renewal)).await?;
+    if stack.services.is_empty() && !options.prune {
+        return Ok(None);
     }
-    Box::pin(legacy::submit(app, stack, known, args, options, &renewal)).await
-}
-
-/// The idle services that must be removed to change their mode.
-fn with_other_mode(stack: &Stack, known: &[Service]) -> Vec<Service> {
-    let obsolete = |StackService { spec, .. }: &StackService| {
-        let deployed = find(known, &spec.name)?;
-        let is_idle = deployed.status.as_ref()?.running == 0;
-        (is_idle && discriminant(&spec_of(deployed)?.mode) != discriminant(&spec.mode))
-            .then(|| deployed.clone())
-    };
-    stack.services.iter().filter_map(obsolete).collect()
-}
-
-/// The removal of a service would also end its runs. The masters check this only for the removals in a deployment.
-fn check_no_command(obsolete: &[Service], known: &[Service]) -> Result<(), Failure> {
-    let mut running = known
-        .iter()
-        .filter(|one| !one.deleting && one.job.as_ref().is_some_and(|job| job.phase() == JobPhase::Running));
-    let found =
-        running.find_map(|run| Some((name(obsolete.iter().find(|one| one.id == run.owner_id)?), name(run))));
-    let Some((service, run)) = found else { return Ok(()) };
-    Err(Failure::Failed(format!(
-        "{service} must be recreated to change its mode, which would end {run}\nnext: wait for it, or run skein \
-         service rm {run}"
-    )))
+    Box::pin(apply::start(app, stack, &known, options, Some(renewal))).await
 }
 
 /// Whether a dependency may never meet its condition. The others are kept, because they also order stops and starts.
@@ -430,16 +392,6 @@ mod tests {
                 ..Default::default()
             };
             assert_eq!(blocks(&job, DependencyCondition::CompletedSuccessfully), is_skipped);
-        }
-    }
-
-    #[test]
-    fn a_change_of_mode_does_not_end_a_command() {
-        let owner = [Service { id: "1".to_owned(), ..Default::default() }];
-        for (phase, is_allowed) in [(JobPhase::Running, false), (JobPhase::Completed, true)] {
-            let job = Some(JobRun { phase: phase.into(), ..Default::default() });
-            let run = Service { owner_id: "1".to_owned(), job, ..Default::default() };
-            assert_eq!(check_no_command(&owner, &[run]).is_ok(), is_allowed);
         }
     }
 }

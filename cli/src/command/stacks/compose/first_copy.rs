@@ -3,7 +3,6 @@
 //! Invariant: the service is deployed as stopped, and no other service changes.
 
 use skein_compose::STACK_LABEL;
-use skein_master_state::Capability;
 use skein_proto::v1::Service;
 
 use super::{
@@ -24,11 +23,9 @@ fn lacks_replicas(deployed: Option<&Service>) -> bool {
     deployed.is_none_or(|one| !one.deleting && spec_of(one).is_some_and(|spec| is_placeholder(&spec)))
 }
 
-/// Whether a copy requires [`create`]. Earlier masters cannot create a container without starting it.
+/// Whether a copy requires [`create`].
 pub async fn is_needed(app: &App, project: &Project, key: &str) -> Result<bool, Failure> {
-    if !lacks_replicas(project.existing(app, &[key.to_owned()]).await?.first())
-        || !Capability::KeptContainers.is_enabled_at(app.api.status().await?.level)
-    {
+    if !lacks_replicas(project.existing(app, &[key.to_owned()]).await?.first()) {
         return Ok(false);
     }
     // With only -p, the files in this directory may belong to another project.

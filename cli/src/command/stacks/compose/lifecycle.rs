@@ -34,7 +34,6 @@ use crate::{
     command::stacks::stack,
     failure::{Failure, UnmetGoalReason},
     images::{docker, spec_of},
-    legacy,
     progress::{self, WaitArgs, WaitGoal},
     project::Project,
     restart::{dependents, use_current_files},
@@ -68,12 +67,7 @@ async fn stop_selected(
         timeout: timeout.duration().map(duration_to_wire),
         ..Default::default()
     };
-    let stopped = if let Some(stopped) = app.api.stop_stack(request).await? {
-        stopped
-    } else {
-        legacy::lifecycle::warn_of_timeout(app, timeout);
-        legacy::lifecycle::stop(app, &services).await?
-    };
+    let stopped = app.api.stop_stack(request).await?;
     follow(app, &stopped, "stopping", &wait_for_stops(&services, timeout)).await
 }
 
@@ -131,10 +125,7 @@ pub async fn request_start(app: &App, stack: &Stack, services: &[Service]) -> Re
         options: Some(start_options(stack)),
         ..Default::default()
     };
-    match app.api.start_stack(request).await? {
-        Some(started) => Ok(started),
-        None => legacy::lifecycle::start(app, stack, services, false).await,
-    }
+    app.api.start_stack(request).await
 }
 
 /// The masters do not start a service that was deployed without replicas, as by `run`, whatever the files say.
@@ -206,12 +197,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
         timeout: args.timeout.duration().map(duration_to_wire),
         ..Default::default()
     };
-    let restarted = if let Some(restarted) = app.api.restart_stack(request).await? {
-        restarted
-    } else {
-        legacy::lifecycle::warn_of_timeout(app, args.timeout);
-        legacy::lifecycle::start(app, &stack, &services, true).await?
-    };
+    let restarted = app.api.restart_stack(request).await?;
     warn_of_missing_replicas(app, &stack, &services, &restarted);
     let wait = WaitArgs { until_ready: true, ..wait_for_stops(&services, args.timeout) };
     follow_start(app, project, &restarted, "restarting", &wait).await?;
@@ -280,7 +266,7 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         None => None,
     };
     let before = pushed().await;
-    stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await?;
+    stack::remove_stack(app, request, &wait_for_stops(&services, args.timeout)).await?;
     let (before, kept) = before.zip(pushed().await).unwrap_or_default();
     remove_local_images(app, built, &before, &kept).await;
     Ok(())
@@ -334,9 +320,7 @@ pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failu
         return Ok(());
     }
     let preview = v1::RemoveStackRequest { validate_only: true, ..request(names(&existing)) };
-    let services = app.api.remove_stack(preview).await?.ok_or_else(|| {
-        Failure::Failed("rm requires all masters to run 0.5\nnext: skein compose down SERVICE".to_owned())
-    })?;
+    let services = app.api.remove_stack(preview).await?;
     if services.is_empty() {
         app.terminal.note(&format!("project {} has no stopped services to remove", project.stack));
         return Ok(());
@@ -345,7 +329,7 @@ pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failu
     if !args.force && !app.terminal.confirm(&format!("Remove {listed}?")).await {
         return Err(Failure::Failed(format!("the removal of {listed} was not confirmed\nnext: add --force")));
     }
-    stack::remove_stack(app, request(names(&services)), &services, &WaitArgs::default()).await
+    stack::remove_stack(app, request(names(&services)), &WaitArgs::default()).await
 }
 
 /// Returns the selected part of the project, and its deployed services.

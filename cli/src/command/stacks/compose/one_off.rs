@@ -31,12 +31,11 @@ use crate::{
     app::App,
     command::{
         containers::run::{self, RunOptions},
-        stacks::apply::{self, DeploymentOptions, files, transaction::STALE_PLAN},
+        stacks::apply::{self, DeploymentOptions, PreparationOptions, files, transaction::STALE_PLAN},
     },
     failure::Failure,
     files::{MAX_TEXT_BYTES, read_text},
     images::{deployed_specs, spec_of},
-    legacy::{capabilities, one_off::require_deployed_settings},
     project::Project,
     transfer,
 };
@@ -155,15 +154,11 @@ impl OneOffArgs {
 struct PreparedRun {
     spec: ServiceSpec,
     external_volumes: Vec<String>,
-    has_new_secrets: bool,
     /// Where the command writes, if that is not in this checkout.
     note: Option<String>,
 }
 
 pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<(), Failure> {
-    if args.use_aliases {
-        capabilities::require_run_aliases(app).await?;
-    }
     if !args.options.detach {
         args.terminal.connect(&mut args.options.process);
     }
@@ -188,13 +183,14 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
         prepared = Box::pin(prepare(app, project, &args)) => prepared?,
         Ok(()) = tokio::signal::ctrl_c() => return Err(Failure::Command(130)),
     };
-    let note = prepared.note.take();
     if app.conventions.keeps_runs {
         name_as_docker_compose(&mut prepared.spec, &args.words[0], &mut request.name);
         // A detached shell would otherwise exit at the end of its input.
         request.stdin = true;
     }
-    let job = Box::pin(start(app, prepared, request)).await?;
+    let PreparedRun { spec, external_volumes, note } = prepared;
+    let request = RunOneOffRequest { spec: Some((&spec).into()), external_volumes, ..request };
+    let job = Box::pin(run::start(app, request)).await?;
     let result = if args.options.detach {
         Box::pin(print_when_started(app, &job, &args)).await
     } else {
@@ -318,29 +314,28 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
     Box::pin(deploy::prepare(app, &mut stack, &settings, false)).await?;
     let mut spec = args.overrides.spec_in(app, &stack, &args.words[0]).await?;
     if let Some(mut overridden) = overridden {
-        let known = apply::adapt(app, &mut overridden).await?;
-        let flags =
-            transfer::HomeOptions { accepts_change: args.accept_storage_change, ..Default::default() };
-        Box::pin(transfer::settle_home(app, &mut overridden, &known, flags)).await?;
-        transfer::files(app, &mut overridden).await?;
+        let home = transfer::HomeOptions { accepts_change: args.accept_storage_change, ..Default::default() };
+        let options = PreparationOptions { home, ..Default::default() };
+        // The command uses the image that its service has just been given.
+        Box::pin(apply::prepare(app, &mut overridden, options, async |_, _| Ok(()))).await?;
         let (image, labels) = (spec.container.image, spec.labels);
         spec = ServiceSpec { labels, ..args.overrides.spec_in(app, &overridden, &args.words[0]).await? };
         spec.container.image = image;
     }
     let spec = args.job(app, &spec);
-    let (mut has_new_secrets, mut attempts) = (false, 1);
+    let mut attempts = 1;
     let (part, options, started) = loop {
         // A build can take minutes, in which somebody else may have started these services.
         let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
         let mut part = stack.clone();
         part.select(&args.needed(&stack, &known), false);
-        has_new_secrets |= send_files(app, &mut part, &spec, &known).await?;
+        send_files(app, &mut part, &spec, &known).await?;
         let mut options = DeploymentOptions { if_unchanged: true, ..settings.options() };
         for own in part.services.iter_mut().filter(|one| args.keys().contains(&one.key)) {
             make_idle(&mut own.spec, args.overrides.publishes());
             // The steps would run even without replicas. Without the steps, the next deployment could fall back to
             // this version before they have run.
-            if !own.spec.pre_start.is_empty() && capabilities::can_defer_steps(app, &own.spec).await? {
+            if !own.spec.pre_start.is_empty() {
                 options.stopped.push(own.spec.name.clone());
             }
         }
@@ -355,17 +350,17 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         outcome::wait(app, &part, &started, &options).await?;
     }
     let note = transfer::remote_writes_notice(&stack, &args.words[0], &spec);
-    Ok(PreparedRun { spec, external_volumes: part.external_volumes, has_new_secrets, note })
+    Ok(PreparedRun { spec, external_volumes: part.external_volumes, note })
 }
 
 /// Stores the configs and secrets that the deployment of `stack` does not, and takes from it the secrets that it would
-/// roll out to other services. Returns whether those still have an earlier version.
+/// roll out to other services.
 pub(super) async fn send_files(
     app: &App,
     stack: &mut Stack,
     run: &ServiceSpec,
     known: &[Service],
-) -> Result<bool, Failure> {
+) -> Result<(), Failure> {
     let mut separate = stack.clone();
     let specs = || separate.services.iter().map(|service| &service.spec);
     let others: Vec<_> =
@@ -377,21 +372,8 @@ pub(super) async fn send_files(
     separate.configs.retain(|config| {
         stack.services.is_empty() && run.container.configs.iter().any(|one| one.config == config.spec.name)
     });
-    files::create_configs(app, &files::missing(app, &separate).await?.configs).await?;
-    Ok(!files::set_secrets(app, &separate).await?.deferred.is_empty())
-}
-
-async fn start(app: &App, prepared: PreparedRun, request: RunOneOffRequest) -> Result<Service, Failure> {
-    let PreparedRun { spec, external_volumes, has_new_secrets, .. } = prepared;
-    let own = RunOneOffRequest { spec: Some((&spec).into()), external_volumes, ..request.clone() };
-    match run::start(app, own).await {
-        Err(Failure::Refused(why))
-            if why.reason == "UPGRADE_INCOMPLETE"
-                || why.fields.iter().any(|(field, _)| field == "service") => {}
-        result => return result,
-    }
-    require_deployed_settings(app, &spec, &request, has_new_secrets).await?;
-    run::start(app, RunOneOffRequest { service: spec.name, ..request }).await
+    files::create_configs(app, &files::missing_configs(app, &separate, &separate.configs).await?).await?;
+    files::set_secrets(app, &separate, &separate.secrets).await.map(drop)
 }
 
 #[cfg(test)]

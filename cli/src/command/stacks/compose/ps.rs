@@ -10,7 +10,6 @@ use skein_common::{
     service::{PortPublishing, PortSpec, ServiceSpec},
 };
 use skein_compose::{STACK_LABEL, stack::image_pins::pinned_name};
-use skein_master_state::Capability;
 use skein_output::{
     OutputFormat,
     instance::{self, has_terminated, is_wanted, phase},
@@ -84,14 +83,13 @@ pub async fn run(app: &App, project: &Project, args: &PsArgs) -> Result<(), Fail
         keys.dedup();
         return keys.iter().try_for_each(|key| Ok(app.terminal.print_line(key)?));
     }
-    // Earlier masters accept only the name of an instance in other commands.
-    if app.terminal.quiet && Capability::KeptContainers.is_enabled_at(app.api.status().await?.level) {
+    if app.terminal.quiet {
         let mut references = rows
             .iter()
             .filter_map(|row| row["ID"].as_str().filter(|id| !id.is_empty()).or(row["Name"].as_str()));
         return references.try_for_each(|one| Ok(app.terminal.print_line(&text::printable(one))?));
     }
-    if app.terminal.quiet || app.format != OutputFormat::Table {
+    if app.format != OutputFormat::Table {
         return app.print_list(&instances);
     }
     let render = |format: &str| format::render(format, &COLUMNS, &rows);

@@ -123,8 +123,7 @@ pub async fn pull(app: &App, stack: &Stack, args: &PullArgs) -> Result<(), Failu
 
 fn outcome(response: &ResolveImageResponse) -> Result<&str, &str> {
     match response.reference.split_once('@') {
-        Some((_, digest)) if response.remembered == response.reference => Ok(digest),
-        Some(_) => Err("the masters are older than 0.5; use skein compose up -d --pull always"),
+        Some((_, digest)) => Ok(digest),
         None if is_pushed(&response.reference)
             && (response.error.is_empty() || RegistryRefusal::suggests_absence(&response.error)) =>
         {
@@ -214,7 +213,7 @@ pub async fn follow_tags(
     Ok(())
 }
 
-/// Version 0.4 recorded no digest. The first one replaces the containers, so it waits for a pull.
+/// A deployed service may have no recorded digest. The first one replaces the containers, so it waits for a pull.
 fn record_digest(container: &mut ContainerSpec, response: &ResolveImageResponse, may_be_first: bool) {
     let is_due =
         may_be_first || !response.remembered.is_empty() || container.known_labels().pulled_digest().is_some();

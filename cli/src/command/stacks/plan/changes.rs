@@ -83,8 +83,8 @@ impl ServicePlan {
         Self { name, action, changes: Vec::new(), instances: Vec::new() }
     }
 
-    pub fn of_update(known: &Service, planned: &Service, planned_spec: &Value) -> Self {
-        let changes = difference::between(&spec(known), planned_spec);
+    pub fn of_update(known: &Service, planned: &Service) -> Self {
+        let changes = difference::between(&spec(known), &spec(planned));
         let action = match changes.is_empty() {
             _ if planned.generation > known.generation => PlanAction::Replace,
             true => PlanAction::Keep,
@@ -94,7 +94,7 @@ impl ServicePlan {
     }
 }
 
-pub fn spec(service: &Service) -> Value {
+fn spec(service: &Service) -> Value {
     service.spec.as_ref().map(|spec| output::json::with_field_names("ServiceSpec", spec)).unwrap_or_default()
 }
 

@@ -1,15 +1,13 @@
 //! Requests the removal of a stack, and follows it.
 
-use std::{collections::VecDeque, time::Duration};
+use std::time::Duration;
 
 use skein_output::{OutputFormat, service::name, text::printable};
 use skein_proto::v1::{RemoveStackRequest, Service};
 use tokio::time::Instant;
-use tonic::Code;
 
 use crate::{
     app::App,
-    command::stacks::apply,
     failure::{Failure, UnmetGoal, UnmetGoalReason},
     progress::{self, WaitArgs, WaitGoal},
 };
@@ -17,17 +15,9 @@ use crate::{
 /// The masters respond as soon as the removal has finished, unless other services of the stack are still changing.
 const LONGEST_CALL: Duration = Duration::from_millis(200);
 
-/// `services` are those that the request selects. They are removed one by one if the masters are older than 0.5.
-pub async fn remove_stack(
-    app: &App,
-    request: RemoveStackRequest,
-    services: &[Service],
-    wait: &WaitArgs,
-) -> Result<(), Failure> {
+pub async fn remove_stack(app: &App, request: RemoveStackRequest, wait: &WaitArgs) -> Result<(), Failure> {
     let deadline = Instant::now() + wait.wait_timeout;
-    let Some(removed) = app.api.remove_stack(request.clone()).await? else {
-        return Box::pin(remove_with_older_masters(app, &request, services, wait)).await;
-    };
+    let removed = app.api.remove_stack(request.clone()).await?;
     follow(app, &removed, wait).await?;
     if wait.detach { Ok(()) } else { report_cleanup(app, &request.stack, deadline).await }
 }
@@ -81,46 +71,4 @@ fn check_volumes(failures: &[String]) -> Result<(), Failure> {
         "volumes may remain: {}\nnext: skein volume ls",
         printable(&failures.join("; "))
     )))
-}
-
-/// Removes services with one call each, in no particular order.
-pub async fn remove_services(app: &App, services: &[Service], wait: &WaitArgs) -> Result<(), Failure> {
-    let (mut removed, mut queue) =
-        (Vec::new(), services.iter().map(|one| (one, true)).collect::<VecDeque<_>>());
-    while let Some((service, is_first_try)) = queue.pop_front() {
-        match app.api.delete_service(&service.id).await {
-            // Another service may still serve its port, and must go first.
-            Err(Failure::Refused(why)) if why.code == Code::FailedPrecondition && is_first_try => {
-                queue.push_back((service, false));
-            }
-            result => removed.push(result?),
-        }
-    }
-    follow(app, &removed, wait).await
-}
-
-async fn remove_with_older_masters(
-    app: &App,
-    request: &RemoveStackRequest,
-    services: &[Service],
-    wait: &WaitArgs,
-) -> Result<(), Failure> {
-    if request.timeout.is_some() || !request.images.is_empty() {
-        app.terminal.print_stderr("warning: --timeout and --rmi are ignored until all masters run 0.5");
-    }
-    remove_services(app, services, wait).await?;
-    if request.services.is_empty() {
-        apply::files::prune(app, &request.stack, &[], &[]).await?;
-    }
-    if request.volumes.is_empty() {
-        return Ok(());
-    }
-    let listed = app.api.volumes().await?;
-    for volume in listed.volumes.iter().filter(|volume| request.volumes.contains(&volume.name)) {
-        app.api.remove_volume(&volume.node, &volume.name, false).await?;
-        report(app, &format!("{} removed from {}", volume.name, volume.node))?;
-    }
-    check_volumes(&Vec::from_iter(
-        listed.unreached.iter().map(|one| format!("node {} {}", one.node, one.reason)),
-    ))
 }

@@ -51,9 +51,6 @@ pub struct StartArgs {
     /// Also wait for the services that were not stopped
     #[arg(long)]
     pub wait: bool,
-    /// Version 0.4 accepted this option
-    #[arg(short = 't', hide = true)]
-    grace_seconds: Option<u32>,
 }
 
 /// Send the project's mounted paths again, and restart the containers

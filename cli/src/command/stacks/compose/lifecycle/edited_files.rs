@@ -6,12 +6,7 @@
 use skein_compose::Stack;
 use skein_proto::v1::{self, Service};
 
-use crate::{
-    app::App,
-    command::stacks::apply::transaction::{self, Submission},
-    failure::Failure,
-    images::spec_of,
-};
+use crate::{app::App, command::stacks::apply::transaction, failure::Failure, images::spec_of};
 
 /// Warns about each file that a deployment would change, and returns their names.
 pub async fn find(app: &App, stack: &Stack) -> Vec<String> {
@@ -25,7 +20,7 @@ pub async fn find(app: &App, stack: &Stack) -> Vec<String> {
     files.select(&[], false);
     // A deployment without services must prune. The user may not be allowed to deploy at all.
     let request = v1::DeployStackRequest { validate_only: true, prune: true, ..Default::default() };
-    let Ok(Submission::Accepted(response)) = transaction::send(app, &files, request).await else {
+    let Ok(response) = transaction::send(app, &files, request).await else {
         return Vec::new();
     };
     let changed = response.deployment.into_iter().flat_map(|one| one.files).filter(|file| file.version > 0);

@@ -4,7 +4,6 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use skein_master_state::Capability;
 use skein_proto::v1::{Instance, Service, exec_start::ConnectTo};
 use tokio::time::{Instant, sleep};
 
@@ -29,11 +28,6 @@ pub struct PauseArgs {
 /// A container that cannot be changed fails the command, but does not keep it from the others.
 pub async fn set(app: &App, project: &Project, args: &PauseArgs, pauses: bool) -> Result<(), Failure> {
     let (verb, before) = if pauses { ("pause", "running") } else { ("unpause", "paused") };
-    if !Capability::KeptContainers.is_enabled_at(app.api.status().await?.level) {
-        return Err(Failure::Failed(format!(
-            "{verb} requires version 0.6 on all masters\nnext: skein cluster status"
-        )));
-    }
     let (mut changed, mut result) = (Vec::new(), Ok(()));
     let services = select(app, project, &args.names, false).await?.deployed;
     for service in &services {

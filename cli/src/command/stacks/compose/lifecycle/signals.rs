@@ -7,7 +7,6 @@ use crate::{
     app::App,
     command::{containers::container_stream::ContainerStream, stacks::compose::ps},
     failure::Failure,
-    legacy::capabilities,
 };
 
 /// Returns whether it is their stop signal, which an image can set. The caller must then stop the service instead.
@@ -22,9 +21,7 @@ pub async fn send(app: &App, service: &Service, signal: Signal) -> Result<bool, 
         match ContainerStream::open(app, &one.id, ConnectTo::Signal(signal.to_string())).await {
             Ok(stream) if stream.started.is_stop_signal => return Ok(true),
             Ok(_) => app.terminal.note(&format!("{} has received signal {signal}", one.name)),
-            Err(failure) => {
-                result = result.and(Err(capabilities::explain_old_masters(failure, "kill --signal", "0.6")));
-            }
+            Err(failure) => result = result.and(Err(failure)),
         }
     }
     result

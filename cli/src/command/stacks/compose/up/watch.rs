@@ -189,7 +189,7 @@ async fn update(
     Ok(())
 }
 
-/// A restart usually keeps the containers, but not before version 0.6, for example.
+/// Fails if the restart has replaced the containers, which it usually keeps.
 async fn restart(app: &App, project: &Project, key: &String) -> Result<(), Failure> {
     let ids = async || {
         let all = containers::all_of(app, project, slice::from_ref(key)).await?;
