@@ -94,7 +94,7 @@ test-system: setup build ## Install Docker and other tools, and run the tests th
 # The stages measure time and share the machine, so they must not overlap.
 .NOTPARALLEL:
 RELEASE_STAGES := $(addprefix test-all-,workflows schema repeat simulator slow packages demo)
-OTHER_STAGES := $(addprefix test-all-,macos unit system docker drbd upgrade source)
+OTHER_STAGES := $(addprefix test-all-,macos unit system docker drbd source)
 SLOW_TESTS := SKEIN_TEST_ALL=1 SKEIN_TEST_BINARIES=$(TARGET)/checked tests/run.sh --system
 PACKAGE_TESTS := test(/^install::release::|debian_13/)
 SOURCE_TESTS := test(/^install::source::/)
@@ -102,7 +102,7 @@ DRBD_TESTS := test(/^replicated::guests::/)
 .PHONY: release-check test-all $(RELEASE_STAGES) $(OTHER_STAGES)
 release-check: $(RELEASE_STAGES) upgrade-test ## Run what a release needs in addition to CI; needs root
 
-test-all: $(RELEASE_STAGES) $(OTHER_STAGES) ## Run all of the following stages; `make -k test-all` continues after a failure
+test-all: $(RELEASE_STAGES) upgrade-test $(OTHER_STAGES) ## Run all of the following stages; `make -k test-all` continues after a failure
 
 test-all-workflows: ## Check the GitHub workflows with actionlint
 	@tests/setup.sh actionlint
@@ -141,9 +141,6 @@ test-all-docker: setup build ## Run the end-to-end tests on the current Docker
 test-all-drbd: setup build-checked ## Run three databases on a replicated volume in two virtual machines
 	@for step in databases packaging guest; do tests/setup.sh $$step; done
 	$(SLOW_TESTS) -E '$(DRBD_TESTS)' $(ARGS)
-
-test-all-upgrade: setup build ## Upgrade a cluster from every release
-	tests/upgrade.sh 0.6 0.5 0.4 0.3 0.2 0.1
 
 test-all-packages: setup build-checked ## Check the files of a release, and run stacks from each package
 	@for step in packaging guest; do tests/setup.sh $$step; done
@@ -195,7 +192,7 @@ fuzz: ## Fuzz the parsers of network input, for 10 minutes each (ARGS='dns 60')
 
 .PHONY: upgrade-test
 upgrade-test: setup build ## Upgrade a cluster from the last release to this build and back, under load; needs root
-	@tests/upgrade.sh $(or $(ARGS),0.6)
+	@tests/upgrade.sh $(ARGS)
 
 .PHONY: lint
 lint: ## Check the formatting and run clippy (and cargo-deny where installed)

@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
-# Upgrades a cluster from each of these releases to this build and back, under load: make upgrade-test
+# Upgrades a cluster from the last release to this build and back, under load: make upgrade-test
 #
-#   tests/upgrade.sh RELEASE...     0.1 to 0.6; or a later commit, or a directory with its binaries
+#   tests/upgrade.sh [EARLIER]     a later commit, or a directory with its binaries, instead of the release
 #
-# Each commit is built once. SKEIN_EARLIER in the environment replaces the arguments.
+# Each commit is built once. SKEIN_EARLIER in the environment replaces the argument.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
+release=08e40099 # 0.7
+earlier="${SKEIN_EARLIER:-${1:-$release}}"
 
 # build COMMIT DIRECTORY: the directory exists only once it is complete.
 build() {
@@ -23,26 +25,12 @@ build() {
     rm -rf "$source"
 }
 
-for release in ${SKEIN_EARLIER:-"$@"}; do
-    # Clusters are routed and secured, except those of releases without routed networks.
-    case "$release" in
-        0.1) commit=88313af flags=(--host-ports --plaintext) ;;
-        0.2) commit=29bc962a flags=(--host-ports --plaintext) ;;
-        0.3) commit=7f2ac53c flags=() ;;
-        0.4) commit=fe8d114e flags=() ;;
-        0.5) commit=07932084 flags=() ;;
-        0.6) commit=b2a53ec3 flags=() ;;
-        *) commit="$release" flags=() ;;
-    esac
-    binaries="$release"
-    if [ ! -d "$binaries" ]; then
-        binaries="$target/upgrade/binaries-$commit"
-        [ -x "$binaries/skein" ] || build "$commit" "$binaries"
-    fi
-    echo "upgrade from $release"
-    "$target/debug/harness" upgrade "${flags[@]}" "$binaries"
-    # The last release whose clusters all have host ports.
-    [ "$release" != 0.2 ] || "$target/debug/harness" upgrade --switch-network "$binaries"
-    # Earlier releases have no `skein compose`.
-    [[ "$release" = 0.[123] ]] || "$target/debug/harness" upgrade --project "$binaries"
-done
+binaries="$earlier"
+if [ ! -d "$binaries" ]; then
+    binaries="$target/upgrade/binaries-$earlier"
+    [ -x "$binaries/skein" ] || build "$earlier" "$binaries"
+fi
+echo "upgrade from $earlier"
+"$target/debug/harness" upgrade "$binaries"
+"$target/debug/harness" upgrade --project "$binaries"
+"$target/debug/harness" upgrade --switch-network "$binaries"

@@ -126,7 +126,6 @@ impl Deployment {
         let peer = |master: &SystemdUnit| format!("{}={}", master.name(), address(master, CLUSTER_PORT));
         let peers = self.masters.iter().map(peer).collect::<Vec<_>>().join(",");
         for master in &self.masters {
-            // The first release does not have `address`, and the second does not have `network-mode`.
             master.unset(&["new", "address", "network-mode"])?;
             if options.routed {
                 master.set("network-mode", "routed")?;
@@ -409,8 +408,6 @@ async fn boot(machines: &MachineSet, number: u8, options: &DeploymentSetup) -> R
         mount_host_disk(&machine).await?;
     }
     if options.earlier.is_some() {
-        // The first release does not notify systemd when it has started.
-        machine.write("/etc/systemd/system/skein-.service.d/earlier.conf", "[Service]\nType=exec\n")?;
         machine.master().use_binary_in(EARLIER_BINARIES).await?;
         machine.agent().use_binary_in(EARLIER_BINARIES).await?;
     }

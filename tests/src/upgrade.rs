@@ -8,17 +8,19 @@
 mod home;
 pub mod network_switch;
 pub mod project;
+mod without_balancer;
 
 use std::{
     fmt,
+    path::Path,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result};
-use skein_proto::v1::{self, PortSpec, operation_service_client::OperationServiceClient};
+use skein_proto::v1::{self, operation_service_client::OperationServiceClient};
 
 use crate::{
-    client::{reason, spec::service, writer::BackgroundWriter},
+    client::{reason, writer::BackgroundWriter},
     deployment::{Deployment, DeploymentSetup, EARLIER_BINARIES},
     http,
     machines::{BINARIES, SystemdUnit, docker::InspectedContainer},
@@ -27,8 +29,10 @@ use crate::{
 };
 
 const LIMIT: Duration = Duration::from_secs(90);
-const SERVICE: &str = "web";
+const WEB: &str = "shop_web";
 const REPLICAS: usize = 4;
+/// The first nodes have a balancer.
+const BALANCERS: usize = 2;
 const SAMPLE_PORT: u32 = 8080;
 const PORT: u16 = 8091;
 const SHAPE: TrafficShape = TrafficShape { kept: 4, per_second: 100, fresh_per_second: 20 };
@@ -77,20 +81,21 @@ impl fmt::Display for UpgradeReport {
 
 struct UpgradeRun {
     cluster: Deployment,
-    /// The service with [`REPLICAS`] replicas behind the published port.
-    service: &'static str,
-    /// The published port on each node, and its clients.
+    /// The published port of [`WEB`] on each node with a balancer, and its clients.
     edges: Vec<(String, Traffic)>,
     containers: Vec<InspectedContainer>,
     report: UpgradeReport,
 }
 
-/// Runs the test on a cluster that starts with the binaries in [`DeploymentSetup::earlier`].
+/// Runs the test on a cluster that starts with the binaries in `earlier`.
 ///
 /// # Errors
 /// When a step does not complete. Violations are in the report.
-pub async fn run(setup: &DeploymentSetup) -> Result<UpgradeReport> {
-    let mut upgrade = UpgradeRun::start(setup).await?;
+pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
+    let setup = DeploymentSetup { earlier: Some(earlier.to_owned()), ..DeploymentSetup::default() };
+    let cluster = Deployment::start(3, BALANCERS + 1, &setup).await?;
+    without_balancer::deploy(&cluster).await?;
+    let mut upgrade = UpgradeRun::watch(cluster).await?;
     let earlier_level = upgrade.cluster.client.status(0).await?.supported_level;
     let writer = BackgroundWriter::start(upgrade.cluster.client.clone(), "write");
 
@@ -115,9 +120,7 @@ pub async fn run(setup: &DeploymentSetup) -> Result<UpgradeReport> {
     for index in 0..masters {
         upgrade.cluster.masters[index].set("upgrade-delay", UPGRADE_DELAY)?;
         upgrade.master("up again", index, BINARIES).await?;
-        if index < agents {
-            upgrade.agent("up again", index, BINARIES).await?;
-        }
+        upgrade.agent("up again", index, BINARIES).await?;
     }
     upgrade.level_rises().await?;
     upgrade.use_new_feature(0).await.context("a new feature after the upgrade")?;
@@ -126,30 +129,18 @@ pub async fn run(setup: &DeploymentSetup) -> Result<UpgradeReport> {
 }
 
 impl UpgradeRun {
-    async fn start(setup: &DeploymentSetup) -> Result<Self> {
-        let cluster = Deployment::start(3, 2, setup).await?;
-        let mut spec = service(SERVICE).replicas(u32::try_from(REPLICAS)?).build();
-        spec.ports.push(PortSpec {
-            container_port: SAMPLE_PORT,
-            published_port: PORT.into(),
-            ..PortSpec::default()
-        });
-        cluster.client.apply(spec).await?;
-        Self::watch(cluster, SERVICE).await
-    }
-
-    /// Starts the requests to a service, and notes the containers that must keep running.
-    async fn watch(cluster: Deployment, service: &'static str) -> Result<Self> {
-        cluster.ready(service, REPLICAS, LIMIT).await?;
+    /// Starts the requests to [`WEB`], and notes the containers that must keep running.
+    async fn watch(cluster: Deployment) -> Result<Self> {
+        cluster.ready(WEB, REPLICAS, LIMIT).await?;
         let mut edges = Vec::new();
-        for address in cluster.ingresses() {
+        for address in cluster.ingresses().iter().take(BALANCERS) {
             let edge = format!("{address}:{PORT}");
             serves(&edge).await?;
             let traffic = Traffic::start_with_timeout(std::slice::from_ref(&edge), SHAPE, OUTAGE_TIMEOUT);
             edges.push((edge, traffic));
         }
         let containers = cluster.containers().await?;
-        Ok(Self { cluster, service, edges, containers, report: UpgradeReport::default() })
+        Ok(Self { cluster, edges, containers, report: UpgradeReport::default() })
     }
 
     /// Restarts a master with the binary in `directory`.
@@ -165,13 +156,13 @@ impl UpgradeRun {
         let step = restart(&self.cluster.agents[index], direction, directory).await?;
         self.cluster.all_nodes_ready().await.with_context(|| step.clone())?;
         self.is_steady(index).await?;
-        self.cluster.ready(self.service, REPLICAS, LIMIT).await?;
+        self.cluster.ready(WEB, REPLICAS, LIMIT).await?;
         self.record(step, began, &before, Some(index)).await
     }
 
     /// Waits until a node's clients get responses again, including on connections that had to be reopened.
     async fn is_steady(&self, node: usize) -> Result<()> {
-        let traffic = &self.edges[node].1;
+        let Some((_, traffic)) = self.edges.get(node) else { return Ok(()) };
         let mut since = traffic.counts();
         wait::until("the published port is served again", LIMIT, async || {
             let now = traffic.counts();
@@ -202,9 +193,9 @@ impl UpgradeRun {
 
     /// Makes a call that requires the latest feature level.
     async fn use_new_feature(&self, master: usize) -> Result<(), tonic::Status> {
-        let request = v1::RestoreNodeRequest { node: "missing".to_owned(), ..Default::default() };
-        match OperationServiceClient::new(self.cluster.client.master(master)).restore_node(request).await {
-            // No node is lost here. The masters look for it only once the level allows the call.
+        let request = v1::RetireNodeRequest { node: "missing".to_owned(), ..Default::default() };
+        match OperationServiceClient::new(self.cluster.client.master(master)).retire_node(request).await {
+            // The masters look for the node only once the level allows the call.
             Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
             response => response.map(drop),
         }
@@ -214,10 +205,11 @@ impl UpgradeRun {
     async fn refuses(&self, index: usize) -> Result<()> {
         let expected = match self.cluster.masters.get(index + 1) {
             Some(next) => {
-                let status = self.cluster.client.status(index + 1).await?;
-                // Version 0.1 does not report its version to other masters.
-                let version = if status.supported_level < 2 { "an earlier version" } else { &status.version };
-                format!("{} runs {version}: upgrade it", next.name())
+                format!(
+                    "{} runs {}: upgrade it",
+                    next.name(),
+                    self.cluster.client.status(index + 1).await?.version
+                )
             }
             None => "can still be downgraded to the previous version".to_owned(),
         };
@@ -253,6 +245,11 @@ impl UpgradeRun {
         before: &[TrafficCounts],
         restarted: Option<usize>,
     ) -> Result<()> {
+        if self.cluster.agents.len() > BALANCERS
+            && let Err(error) = without_balancer::check_connections(&self.cluster).await
+        {
+            self.report.breaches.push(format!("{program}: {error:#}"));
+        }
         let mut step = UpgradeStep { program, took: began.elapsed(), answered: 0, failed: 0, refused: 0 };
         for (node, (now, before)) in self.counts().iter().zip(before).enumerate() {
             step.answered += now.answered - before.answered;
@@ -281,7 +278,7 @@ impl UpgradeRun {
         for (_, traffic) in self.edges {
             traffic.stop().await;
         }
-        self.cluster.client.delete(SERVICE).await?;
+        self.cluster.skein(&["stack", "rm", "shop"]).await?;
         self.cluster.no_containers(LIMIT).await?;
         if self.report.is_clean() {
             self.cluster.machines.passed();

@@ -1,4 +1,4 @@
-//! Manages a project that has a home with the earlier CLI, which knew only copies before version 0.6.
+//! Manages a project that has a home with the earlier CLI.
 //!
 //! Invariant: whichever checkout a command comes from, the containers write to the files of the home.
 
@@ -9,8 +9,6 @@ use crate::{
     machines::{BINARIES, Machine},
 };
 
-/// The feature level of version 0.6.
-const HOMES_LEVEL: u32 = 6;
 const COMPOSE_FILE: &str = "services:
   app:
     image: box:1
@@ -35,7 +33,7 @@ struct HomeProject<'a> {
 }
 
 /// The cluster must be upgraded, and the first two masters must be on nodes.
-pub(super) async fn run(cluster: &Deployment, earlier_level: u32) -> Result<()> {
+pub(super) async fn run(cluster: &Deployment) -> Result<()> {
     let [home, other] = [0, 1].map(|index| &cluster.masters[index].machine);
     other.import_busybox().await?;
     for (machine, row) in [(home, "home"), (other, "stale")] {
@@ -46,11 +44,9 @@ pub(super) async fn run(cluster: &Deployment, earlier_level: u32) -> Result<()> 
     }
     let mut project = HomeProject { home, rows: "home\n".to_owned() };
     compose(home, BINARIES, "up -d").await?;
-    if earlier_level >= HOMES_LEVEL {
-        // This CLI notices that the other checkout has data of its own.
-        up_is_rejected(other, "--move-home").await?;
-        other.run("rm -r wiki/data wiki/single").await?;
-    }
+    // The other checkout has data of its own.
+    up_is_rejected(other).await?;
+    other.run("rm -r wiki/data wiki/single").await?;
 
     let containers = cluster.containers().await?;
     for machine in [home, other] {
@@ -70,18 +66,13 @@ pub(super) async fn run(cluster: &Deployment, earlier_level: u32) -> Result<()> 
     other.run("rm -rf wiki/data wiki/single").await?;
     project.check(other, &["down", "up -d"]).await?;
 
-    // The masters cannot tell whether a CLI without homes has sent other source files than the home has.
+    // The other checkout has other source files than the home.
     home.run("cd wiki; echo 1 >data/code; git init -q; git add data/code").await?;
     compose(home, BINARIES, "up -d").await?;
     other.run("mkdir -p wiki/data; echo 2 >wiki/data/code").await?;
-    for machine in [home, other] {
-        if earlier_level < HOMES_LEVEL {
-            up_is_rejected(machine, "only in the project's home").await?;
-        } else if machine.name() == other.name() {
-            up_is_rejected(machine, "--move-home").await?;
-        }
-        project.check(machine, &["stop", "start"]).await?;
-    }
+    project.check(home, &["stop", "start"]).await?;
+    up_is_rejected(other).await?;
+    project.check(other, &["stop", "start"]).await?;
     ensure!(home.read("wiki/data/code")? == "1\n", "another checkout has changed a file of the home");
     compose(home, EARLIER_BINARIES, "down").await.map(drop)
 }
@@ -102,9 +93,9 @@ impl HomeProject<'_> {
     }
 }
 
-async fn up_is_rejected(machine: &Machine, message: &str) -> Result<()> {
+async fn up_is_rejected(machine: &Machine) -> Result<()> {
     let result = compose(machine, EARLIER_BINARIES, "up -d").await.map_err(|error| error.to_string());
-    ensure!(result.as_ref().is_err_and(|text| text.contains(message)), "{result:?}");
+    ensure!(result.as_ref().is_err_and(|text| text.contains("--move-home")), "{result:?}");
     Ok(())
 }
 

@@ -1,21 +1,18 @@
 //! Upgrades a cluster that runs a `skein compose` project under load, and then manages the project with the earlier CLI.
 //!
 //! Invariant: no row is lost, and only `up` repeats the migration, as with Docker Compose. Neither the upgrade nor an
-//! unchanged `up` touches a container, except one with a writable single file, which version 0.4 mounts differently.
+//! unchanged `up` touches a container.
 
 use std::{path::Path, time::Instant};
 
 use anyhow::{Result, ensure};
 
-use super::{LIMIT, PORT, REPLICAS, UPGRADE_DELAY, UpgradeReport, UpgradeRun, home};
+use super::{LIMIT, PORT, REPLICAS, UPGRADE_DELAY, UpgradeReport, UpgradeRun, WEB, home};
 use crate::{
     deployment::{Deployment, DeploymentSetup, EARLIER_BINARIES},
     machines::BINARIES,
 };
 
-const WEB: &str = "shop_web";
-/// The feature level of version 0.5, since which a writable single file is a volume.
-const SINGLE_FILES_LEVEL: u32 = 5;
 /// A service and a file for each kind of storage that a project can have.
 const ROWS: [(&str, &str); 4] =
     [("db", "/named/rows"), ("db", "/data/rows"), ("db", "/anonymous/rows"), ("notes", "/single.db")];
@@ -55,8 +52,6 @@ secrets: {{ password: {{ file: password.txt }} }}
 pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
     let setup = DeploymentSetup { earlier: Some(earlier.to_owned()), ..DeploymentSetup::default() };
     let cluster = Deployment::start(3, 2, &setup).await?;
-    let earlier_level = cluster.client.status(0).await?.supported_level;
-    let mounts_files_alike = earlier_level >= SINGLE_FILES_LEVEL;
     let server = &cluster.masters[0].machine;
     server.import_busybox().await?;
     let files = "touch single.db; echo first >site.conf; echo MODE=live >.env; echo example >password.txt";
@@ -66,7 +61,7 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
     let mut rows = 0;
     check_data(&cluster, "first", &mut rows).await?;
 
-    let mut upgrade = UpgradeRun::watch(cluster, WEB).await?;
+    let mut upgrade = UpgradeRun::watch(cluster).await?;
     for index in 0..upgrade.cluster.masters.len() {
         upgrade.cluster.masters[index].set("upgrade-delay", UPGRADE_DELAY)?;
         upgrade.master("up", index, BINARIES).await?;
@@ -84,9 +79,6 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
         let (began, before) = (Instant::now(), upgrade.counts());
         compose(&upgrade.cluster, binaries, "up -d --wait").await?;
         upgrade.record(format!("unchanged: {version} CLI"), began, &before, None).await?;
-        upgrade
-            .containers
-            .retain(|one| mounts_files_alike || one.label("io.skein.service-name") != "shop_notes");
         check_data(&upgrade.cluster, "first", &mut rows).await?;
     }
 
@@ -95,9 +87,7 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
         traffic.stop().await;
     }
     manage_with_earlier_cli(&cluster, rows).await?;
-    if mounts_files_alike {
-        home::run(&cluster, earlier_level).await?;
-    }
+    home::run(&cluster).await?;
     if report.is_clean() {
         cluster.machines.passed();
     }

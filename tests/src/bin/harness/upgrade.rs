@@ -6,23 +6,17 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Args;
-use skein_tests::{deployment::DeploymentSetup, machines, upgrade};
+use skein_tests::{machines, upgrade};
 
 #[derive(Debug, Args)]
 pub struct UpgradeTestArgs {
     /// Directory with skein-master and skein-agent of the earlier version, and skein for --project.
     earlier: PathBuf,
-    /// Start without a cluster key.
-    #[arg(long)]
-    plaintext: bool,
-    /// Start with host ports instead of routed networks.
-    #[arg(long)]
-    host_ports: bool,
     /// Start in plaintext with host ports, upgrade only once, and then switch to routed networks and back.
-    #[arg(long, conflicts_with_all = ["plaintext", "host_ports"])]
+    #[arg(long)]
     switch_network: bool,
     /// Upgrade only once, with a project that the earlier version's `skein compose` manages before and after.
-    #[arg(long, conflicts_with_all = ["plaintext", "host_ports", "switch_network"])]
+    #[arg(long, conflicts_with = "switch_network")]
     project: bool,
 }
 
@@ -33,13 +27,7 @@ pub fn run(arguments: &UpgradeTestArgs) -> ExitCode {
         } else if arguments.project {
             upgrade::project::run(&arguments.earlier).await
         } else {
-            let setup = DeploymentSetup {
-                earlier: Some(arguments.earlier.clone()),
-                secured: !arguments.plaintext,
-                routed: !arguments.host_ports,
-                ..DeploymentSetup::default()
-            };
-            upgrade::run(&setup).await
+            upgrade::run(&arguments.earlier).await
         }
     };
     match machines::isolated(test) {
