@@ -16,6 +16,7 @@ mod locked;
 mod ports;
 mod routes;
 mod status_codes;
+mod version_header;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 

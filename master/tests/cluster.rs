@@ -32,6 +32,7 @@ mod sessions;
 mod stacks;
 mod transition;
 mod upgrade;
+mod version_header;
 mod volumes;
 mod watches;
 mod wire;

@@ -57,6 +57,10 @@ pub fn calls() -> impl Iterator<Item = (&'static str, v1::Access)> {
     CALLS.iter().filter_map(|(path, access, ..)| Some((*path, v1::Access::try_from(*access).ok()?)))
 }
 
+/// The metadata in which the CLI sends its version with each call, and a master with each response. Version 0.7 sends
+/// neither.
+pub const VERSION_HEADER: &str = "skein-version";
+
 /// A sender waits when this many bytes of stdin are in flight to a command. The limit is below every flow control
 /// window of the transport, because a cancellation could not get through a full window.
 pub const STDIN_WINDOW: usize = 128 * 1024;

@@ -109,7 +109,7 @@ impl ServerContext {
         let (store, security) = (self.store.clone(), self.security.clone());
         let check =
             AccessCheck::new(store, security, access.0.clone(), self.audit.clone(), self.leader.clone());
-        check.wrap_handler(status_codes::corrected(routes.into_handler()))
+        super::version_header::added(check.wrap_handler(status_codes::corrected(routes.into_handler())))
     }
 
     /// Serves agents, users, API clients and browsers.
