@@ -115,7 +115,7 @@ fn missing(what: &str) -> Failure {
     Failure::Failed(format!("the master's response has no {what}"))
 }
 
-/// Masters take a route without rules for one whose rules an older client has dropped.
+/// Masters keep the stored rules of a route that omits them, so an empty set must be explicit.
 fn with_rules(mut spec: ServiceSpec) -> ServiceSpec {
     for route in &mut spec.routes {
         route.rules.get_or_insert_default();

@@ -31,7 +31,6 @@ use self::{
 use crate::{
     app::App,
     failure::Failure,
-    legacy::instance_names,
     names::{self, NameKind},
 };
 
@@ -220,7 +219,7 @@ pub async fn note_if_unknown(app: &App, name: &str, list_all: &str) {
     let is_missing = |failure: Failure| failure.is_not_found();
     if !name.is_empty()
         && app.api.service(name).await.is_err_and(is_missing)
-        && instance_names::find(&app.api, name).await.is_err_and(is_missing)
+        && app.api.instance(name).await.is_err_and(is_missing)
         && app.api.node(name).await.is_err_and(is_missing)
     {
         let meant = suggestion(app, NameKind::Service, name).await;
@@ -242,7 +241,9 @@ where
     for name in names {
         match act(name.clone()).await {
             Ok(value) => done.push(value),
-            Err(failure @ (Failure::Unreachable(_) | Failure::Output(_))) => return Err(failure),
+            Err(failure @ (Failure::Unreachable(_) | Failure::OldCluster(_) | Failure::Output(_))) => {
+                return Err(failure);
+            }
             Err(failure) => failures.push((name, with_suggestion(app, failure).await)),
         }
     }

@@ -3,6 +3,8 @@
 //! Invariant: a token is sent only over an encrypted connection to a master that has proved that it belongs to the
 //! cluster. See `target` for choosing the masters and credentials, and `masters` for failover.
 
+mod version_check;
+
 use std::{fmt, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
@@ -12,10 +14,11 @@ use tokio::{net::lookup_host, time::timeout};
 use tonic::{
     Request, Status,
     metadata::{Ascii, MetadataValue},
-    service::{Interceptor, interceptor::InterceptedService},
+    service::Interceptor,
     transport::{Channel, Endpoint, Uri},
 };
 
+pub use self::version_check::{Connection, OLD_CLUSTER};
 use crate::ssh_tunnel::{self, SshTunnel};
 
 /// Longer than a master on the same continent needs to respond to a SYN.
@@ -58,12 +61,9 @@ impl MasterProblem {
     pub const OTHER_CLUSTER: Self = Self::Handshake(HandshakeFault::OtherCluster);
 }
 
-/// A connection whose calls carry the user's token.
-pub type Connection = InterceptedService<Channel, BearerInterceptor>;
-
 /// Adds the token to each call.
 #[derive(Clone, Default)]
-pub struct BearerInterceptor(Option<MetadataValue<Ascii>>);
+struct BearerInterceptor(Option<MetadataValue<Ascii>>);
 
 impl Interceptor for BearerInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
@@ -126,10 +126,10 @@ impl ClientCredentials {
         // A master treats anyone who can open its socket as root.
         if is_socket(address) {
             let channel = open(&ConnectionTrust::Plain, address.to_owned(), None, CONNECT_TIMEOUT).await?;
-            return Ok(InterceptedService::new(channel, BearerInterceptor::default()));
+            return Ok(Connection::new(channel, BearerInterceptor::default()));
         }
         let channel = open_first(&self.trust, address).await?;
-        Ok(InterceptedService::new(channel, self.bearer.clone()))
+        Ok(Connection::new(channel, self.bearer.clone()))
     }
 }
 

@@ -11,7 +11,7 @@ use skein_output::text::exact_duration;
 use tonic::{Code, Status};
 use tonic_types::{ErrorInfo, StatusExt as _};
 
-use crate::connection::MasterProblem;
+use crate::connection::{MasterProblem, OLD_CLUSTER};
 
 pub const EXIT_FAILED: u8 = 1;
 pub const EXIT_NOT_CONVERGED: u8 = 2;
@@ -35,6 +35,8 @@ pub enum Failure {
     SocketDenied(std::path::PathBuf),
     /// The master that responded does not belong to a cluster yet.
     NotFormed { address: String, name: String },
+    /// The cluster is older than this CLI supports. Nothing was changed.
+    OldCluster(String),
     /// Masters responded, but none could complete the request within the timeout.
     GaveUp { after: Duration, last: FailedMasterAttempt, is_read: bool, outcome_unknown: bool },
     /// The cluster rejected the request.
@@ -167,7 +169,10 @@ impl From<Status> for ApiRejection {
             is_busy: details
                 .precondition_failure()
                 .is_some_and(|failure| failure.violations.iter().any(|one| one.r#type == "BUSY")),
-            message: status.message().to_owned(),
+            message: match status.code() {
+                Code::Unimplemented => "this requires a newer version of Skein on all masters".to_owned(),
+                _ => status.message().to_owned(),
+            },
             reason: info.map(|info| info.reason.clone()).unwrap_or_default(),
             fields: details
                 .bad_request()
@@ -197,7 +202,7 @@ fn hint(code: Code, info: Option<&ErrorInfo>) -> Option<&'static str> {
     let detail = |key: &str| info.and_then(|info| info.metadata.get(key)).map(String::as_str);
     match (code, info.map_or("", |info| info.reason.as_str())) {
         (_, "STALE_ETAG") => Some("check the current state, then retry the command"),
-        (_, "NO_LEADER") => Some("skein cluster status"),
+        (_, "NO_LEADER") | (Code::Unimplemented, _) => Some("skein cluster status"),
         (Code::Unauthenticated, _) => {
             Some("skein login skl_...@HOST:PORT; an admin gets this command from skein user login NAME")
         }
@@ -218,9 +223,6 @@ fn hint(code: Code, info: Option<&ErrorInfo>) -> Option<&'static str> {
             "pool" => Some("skein pool ls"),
             _ => None,
         },
-        (Code::Unimplemented, _) => {
-            Some("run skein version to check whether the masters are older than this client")
-        }
         _ => None,
     }
 }
@@ -260,7 +262,7 @@ impl fmt::Display for FailedMasterAttempt {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Usage(message) | Self::Failed(message) => f.write_str(message),
+            Self::Usage(message) | Self::Failed(message) | Self::OldCluster(message) => f.write_str(message),
             Self::NotConverged(unreached) => {
                 let lines: Vec<String> = unreached.iter().map(ToString::to_string).collect();
                 f.write_str(&lines.join("\n"))
@@ -344,6 +346,7 @@ impl Failure {
             Self::Output(_) if self.is_closed_output() => 0,
             Self::GaveUp { .. }
             | Self::NotFormed { .. }
+            | Self::OldCluster(_)
             | Self::Refused(_)
             | Self::Failed(_)
             | Self::Output(_) => EXIT_FAILED,
@@ -376,7 +379,10 @@ impl Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        Self::Refused(status.into())
+        match ApiRejection::from(status) {
+            rejection if rejection.reason == OLD_CLUSTER => Self::OldCluster(rejection.message),
+            rejection => Self::Refused(rejection),
+        }
     }
 }
 

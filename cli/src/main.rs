@@ -21,6 +21,7 @@ mod host;
 mod images;
 mod legacy;
 mod masters;
+mod migrate;
 mod names;
 mod progress;
 mod project;

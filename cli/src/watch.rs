@@ -20,7 +20,7 @@ use tonic_types::StatusExt as _;
 
 use crate::{
     api,
-    connection::Connection,
+    connection::{Connection, OLD_CLUSTER},
     failure::{FailedMasterAttempt, Failure},
     masters::{FailoverClient, RequestRetry, RetrySafety},
 };
@@ -159,6 +159,7 @@ impl<S: WatchSubject> WatchState<'_, S> {
                 Ok(())
             }
             Code::Aborted if reason == "SLOW_CONSUMER" => Ok(()),
+            _ if reason == OLD_CLUSTER => Err(status.clone().into()),
             Code::NotFound
             | Code::InvalidArgument
             | Code::PermissionDenied

@@ -17,6 +17,7 @@ mod retry;
 mod secrets;
 mod simulate;
 mod swarm;
+mod version_check;
 mod volumes;
 mod wait;
 
@@ -46,7 +47,7 @@ struct CliOutput {
 }
 
 fn world() -> Arc<Mutex<FakeClusterState>> {
-    let status = v1::GetStatusResponse { level: 3, ..Default::default() };
+    let status = fake::master_status(7, 7);
     Arc::new(Mutex::new(FakeClusterState { status, ..Default::default() }))
 }
 

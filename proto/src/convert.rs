@@ -29,6 +29,7 @@ mod parts;
 mod pool;
 mod rollout;
 mod service;
+mod stack_summary;
 mod time;
 mod usage;
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{Desired, Instance, Phase, Protocol, RunState};
 
-use super::{Column, TableRow, column, json, legacy, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
 impl TableRow for Instance {
     const COLUMNS: &'static [Column] = &[
@@ -74,12 +74,8 @@ pub fn is_wanted(instance: &Instance) -> bool {
     instance.desired() == Desired::Run
 }
 
-/// Returns the state that the masters derived, or an approximation if they are older than 0.5.
 pub fn state(instance: &Instance) -> RunState {
-    match instance.state() {
-        RunState::Unspecified => legacy::instance_state(instance, phase(instance), is_ready(instance)),
-        state => state,
-    }
+    instance.state()
 }
 
 pub fn state_word(state: RunState) -> String {

@@ -1,4 +1,4 @@
-//! Formats API responses in the output format selected by `-o`, and summarizes them for the CLI and the masters.
+//! Formats API responses in the output format selected by `-o`.
 //!
 //! Invariant: json and yaml output use the API's protobuf JSON mapping, like other gRPC tools, and a list is an array.
 //! Tables are meant for humans, and their format may change. See `terminal` in `cli` for writing the output.
@@ -11,13 +11,11 @@ pub mod chart;
 pub mod check;
 pub mod config;
 pub mod deployment;
-pub mod diagnosis;
 pub mod event;
 pub mod image;
 pub mod instance;
 pub mod instance_event;
 pub mod json;
-mod legacy;
 pub mod maintenance;
 pub mod metric;
 pub mod network;
@@ -29,12 +27,11 @@ pub mod pool;
 pub mod recovery;
 pub mod service;
 pub mod table;
-pub mod text;
 pub mod volume;
-pub mod yaml;
 
 use serde_json::Value;
 use skein_common::Timestamp;
+pub use skein_text::{self as text, yaml};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum OutputFormat {
@@ -104,4 +101,15 @@ pub fn render_one<T: TableRow>(item: &T, format: OutputFormat) -> String {
 
 pub fn pretty(value: &Value) -> String {
     text::escape_controls(&serde_json::to_string_pretty(value).unwrap_or_default()) + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn json_and_yaml_escape_all_control_characters() {
+        let value = "é\u{9b}\u{1b}\u{7f}".into();
+        for text in [crate::pretty(&value), crate::yaml::render(&value)] {
+            assert_eq!(text, "\"é\\u009b\\u001b\\u007f\"\n");
+        }
+    }
 }

@@ -4,14 +4,11 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{DataNeed, Liveness, Node, NodeCondition, NodeData, NodeDescription};
 
-use super::{Column, TableRow, column, json, legacy, maintenance, text, wide};
+use super::{Column, TableRow, column, json, maintenance, text, wide};
 
 /// The data on a node that is still needed, such as `shop_db.1 (volume shop_data)`.
 #[must_use]
 pub fn needed_data(node: &Node) -> Vec<String> {
-    if node.data.is_empty() {
-        return legacy::needed_volumes(node);
-    }
     node.data.iter().filter(|one| one.need() != DataNeed::LeftBehind).map(describe_data).collect()
 }
 

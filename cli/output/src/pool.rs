@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_common::{Timestamp, pool::HourlyCost};
 use skein_proto::v1::{Pool, PoolAction, PoolPhase, SimulatedPool, pool_provider::Provider};
 
-use super::{Column, TableRow, column, json, legacy, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
 impl TableRow for Pool {
     const COLUMNS: &'static [Column] = &[
@@ -27,7 +27,7 @@ impl TableRow for Pool {
     fn cells(&self, now: Timestamp) -> Vec<String> {
         let spec = self.spec.clone().unwrap_or_default();
         let capacity = self.node_capacity.or(spec.template.unwrap_or_default().capacity).unwrap_or_default();
-        let price = self.node_cost.parse().ok().or(legacy::node_price(spec.cost_milli));
+        let price = self.node_cost.parse().ok();
         let cost = |cost: Option<HourlyCost>| cost.map_or_else(|| "-".to_owned(), |cost| cost.to_string());
         let count = |phases: &[PoolPhase]| {
             self.nodes.iter().filter(|node| phases.contains(&node.phase())).count().to_string()

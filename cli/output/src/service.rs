@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_common::{Timestamp, service::STACK_LABEL};
+pub use skein_proto::v1::StackSummary;
 use skein_proto::v1::{
-    self, JobPhase, Protocol, PublishMode, RolloutPhase, RunState, Service, ServiceSpec, ServiceStatus,
+    JobPhase, Protocol, PublishMode, RolloutPhase, RunState, Service, ServiceSpec, ServiceStatus,
     service_spec::Mode,
 };
 
-use super::{Column, TableRow, column, json, legacy, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
 const SHOW_OOM_KILL_FOR: Duration = Duration::from_hours(1);
 
@@ -91,12 +92,8 @@ pub fn stack(service: &Service) -> Option<&str> {
     service.spec.as_ref()?.labels.get(STACK_LABEL).map(String::as_str)
 }
 
-/// Returns the state that the masters derived, or what the counts show if they are older than 0.5.
 pub fn state(service: &Service) -> RunState {
-    match &service.status {
-        Some(status) if status.state() != RunState::Unspecified => status.state(),
-        _ => legacy::service_state(service),
-    }
+    service.status.as_ref().map_or(RunState::Unknown, ServiceStatus::state)
 }
 
 fn oom_kill(status: &ServiceStatus, now: Timestamp) -> Option<String> {
@@ -152,42 +149,6 @@ fn ports(spec: &ServiceSpec) -> String {
         format!("{outside}{arrow}{}/{protocol}", port.container_port)
     });
     ports.collect::<Vec<_>>().join(",")
-}
-
-/// All services with the same stack label.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StackSummary {
-    pub name: String,
-    pub services: usize,
-    pub ready: u32,
-    pub desired: u32,
-}
-
-impl StackSummary {
-    /// Returns the stacks, sorted by name.
-    pub fn of(services: &[Service]) -> Vec<Self> {
-        let mut found = std::collections::BTreeMap::<&str, Self>::new();
-        for service in services.iter().filter(|service| !is_run(service)) {
-            let Some(name) = stack(service) else { continue };
-            let summary = found.entry(name).or_insert_with(|| Self {
-                name: name.to_owned(),
-                services: 0,
-                ready: 0,
-                desired: 0,
-            });
-            let status = service.status.clone().unwrap_or_default();
-            summary.services += 1;
-            summary.ready += status.completed + if service.job.is_some() { 0 } else { status.ready };
-            summary.desired += status.desired;
-        }
-        found.into_values().collect()
-    }
-}
-
-impl From<StackSummary> for v1::StackSummary {
-    fn from(StackSummary { name, services, ready, desired }: StackSummary) -> Self {
-        Self { name, services: u32::try_from(services).unwrap_or(u32::MAX), ready, desired }
-    }
 }
 
 impl TableRow for StackSummary {

@@ -1,7 +1,7 @@
 //! API calls for images.
 
 use skein_proto::v1::{self, image_service_client::ImageServiceClient};
-use tonic::{Code, codec::CompressionEncoding};
+use tonic::codec::CompressionEncoding;
 
 use super::{ApiClient, PAGE, request_id};
 use crate::{connection::Connection, failure::Failure, masters::RetrySafety};
@@ -10,24 +10,19 @@ fn images(channel: Connection) -> ImageServiceClient<Connection> {
     ImageServiceClient::new(channel)
 }
 
-/// Every master that stores images accepts compressed requests.
 fn compressing(channel: Connection) -> ImageServiceClient<Connection> {
     images(channel).send_compressed(CompressionEncoding::Gzip)
 }
 
 impl ApiClient {
-    /// Resolves nothing if the masters are older than 0.3, or if the user is only a viewer.
+    /// Resolves nothing if the user is only a viewer.
     pub async fn resolve_image(
         &self,
         request: v1::ResolveImageRequest,
     ) -> Result<v1::ResolveImageResponse, Failure> {
         // A registry can take longer than an ordinary read is given.
         match call!(self, RetrySafety::Resumable, images.resolve_image(request)) {
-            Err(Failure::Refused(error))
-                if matches!(error.code, Code::Unimplemented | Code::PermissionDenied) =>
-            {
-                Ok(v1::ResolveImageResponse::default())
-            }
+            Err(failure) if failure.is_denied() => Ok(v1::ResolveImageResponse::default()),
             result => result,
         }
     }

@@ -21,7 +21,7 @@ impl ApiClient {
         call!(self, RetrySafety::Read, nodes.list_node_conditions(v1::ListNodeConditionsRequest {}))
     }
 
-    /// Adds the conditions if they are available. Only a leader has them, and only since version 0.3.
+    /// Adds the conditions if they are available. Only a leader has them.
     pub async fn with_conditions(&self, nodes: Vec<v1::Node>) -> Vec<NodeWithConditions> {
         let mut by_node: HashMap<_, Vec<_>> = HashMap::new();
         let mut tunnels = HashMap::new();

@@ -40,9 +40,7 @@ impl ApiClient {
 
     pub async fn network_mode(&self) -> Result<NetworkMode, Failure> {
         let config = self.cluster_config().await?.effective.and_then(|config| config.networking);
-        let too_old =
-            || Failure::Failed("routed networks need masters of version 0.3: upgrade them".to_owned());
-        config.and_then(|config| config.mode().into()).ok_or_else(too_old)
+        config.and_then(|config| config.mode().into()).ok_or_else(|| missing("network mode"))
     }
 
     pub async fn set_network_mode(&self, mode: NetworkMode, validate_only: bool) -> Result<(), Failure> {

@@ -60,7 +60,7 @@ impl ApiClient {
         pages!(self, access.list_tokens(request), tokens)
     }
 
-    /// Returns the time against which tokens expire. Masters before version 0.3 do not report it.
+    /// Returns the time against which tokens expire.
     pub async fn token_clock(&self) -> Result<Option<prost_types::Timestamp>, Failure> {
         let request = v1::ListTokensRequest { page_size: 1, ..Default::default() };
         Ok(call!(self, RetrySafety::Read, access.list_tokens(request))?.cluster_time)

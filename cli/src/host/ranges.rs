@@ -144,7 +144,7 @@ impl ChosenRanges {
     }
 }
 
-/// Checks the ranges of the cluster that this machine is about to join. Masters before version 0.4 send none.
+/// Checks the ranges of the cluster that this machine is about to join.
 pub fn check_offer(offer: &CheckJoinResponse) -> Vec<CheckResult> {
     let used = used();
     let instances = offer.instance_addresses.iter().map(|range| ("instance", range));

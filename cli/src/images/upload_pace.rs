@@ -70,7 +70,7 @@ impl UploadPace {
         }
     }
 
-    /// Agents of version 0.4 ignore a chunk that overtakes its predecessor.
+    /// An agent ignores a chunk that has waited too long for its predecessor.
     pub fn chunk_was_ignored(&mut self) {
         self.limit = (self.limit - 1).max(1);
         self.in_flight = self.in_flight.min(self.limit);

@@ -34,36 +34,9 @@ async fn require(app: &App, capability: Capability, requirement: &str) -> Result
     Err(Failure::Failed(format!("{requirement}\nnext: skein cluster status")))
 }
 
-/// An older master would ignore the field, and create a user who can read everything.
-pub async fn require_restricted_users(app: &App) -> Result<(), Failure> {
-    require(app, Capability::RestrictedUsers, "--restricted requires all masters to run version 0.4 or later")
-        .await
-}
-
 /// An older master would ignore the label, and leave the run unreachable.
 pub async fn require_run_aliases(app: &App) -> Result<(), Failure> {
     require(app, Capability::RunAliases, "--use-aliases requires version 0.6 on all masters").await
-}
-
-/// An older master would drop the format, and send Alertmanager's payload to the chat.
-pub async fn require_chat_receivers(app: &App) -> Result<(), Failure> {
-    require(app, Capability::ChatReceivers, "chat receivers require version 0.6 on all masters").await
-}
-
-/// An older master would drop the schedule, and back up nothing.
-pub async fn require_implicit_backups(app: &App) -> Result<(), Failure> {
-    require(
-        app,
-        Capability::ImplicitBackups,
-        "backups of all data require all masters to run version 0.6 or later",
-    )
-    .await
-}
-
-/// An older master would drop the settings.
-pub async fn require_entry_point(app: &App) -> Result<(), Failure> {
-    require(app, Capability::EntryPoint, "an entry point requires all masters to run version 0.7 or later")
-        .await
 }
 
 /// A master of version 0.2 would ignore the options of a restore and replace all of the replica's data. It fails this
@@ -98,11 +71,6 @@ pub async fn can_defer_steps(app: &App, spec: &ServiceSpec) -> Result<bool, Fail
 async fn can_stop_services(app: &App, stack: &str) -> Result<bool, Failure> {
     let probe = StopStackRequest { stack: stack.to_owned(), validate_only: true, ..Default::default() };
     Ok(app.api.stop_stack(probe).await?.is_some())
-}
-
-/// Masters before version 0.5 select nothing for a followed schedule, or for a replica of a global service.
-pub async fn resolves_log_names(app: &App) -> bool {
-    app.api.status().await.is_ok_and(|status| Capability::LogNameResolution.is_enabled_at(status.level))
 }
 
 /// Masters before `version` see a request without a command.

@@ -10,12 +10,13 @@ use skein_output::{
     service::{is_run, stack},
     text::{printable, shorten},
 };
-use skein_proto::v1::{ComposeDialect, Deployment, Instance, LocalVolume, Phase, ReadinessState, Service};
+use skein_proto::v1::{
+    ComposeDialect, Deployment, Instance, LocalVolume, Phase, Readiness, ReadinessState, Service,
+};
 
 use crate::{
     failure::{UnmetGoal, UnmetGoalReason},
     images::spec_of,
-    legacy::readiness::readiness,
 };
 
 /// The progress of one goal.
@@ -104,6 +105,10 @@ pub fn unmet_goal(name: &str, reason: &str, message: &str, scope: HintScope<'_>)
         _ => (Unmet::InstancesFailed, format!("{ps}, then {logs}")),
     };
     UnmetGoal { name: name.to_owned(), obstacle, message: printable(&format!("{name}: {message}")), next }
+}
+
+fn readiness(service: &Service) -> Readiness {
+    service.status.as_ref().and_then(|status| status.readiness.clone()).unwrap_or_default()
 }
 
 /// Returns the progress of a service that must run the spec of `generation`.

@@ -14,7 +14,7 @@ use crate::{
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
-/// `None` unless a provider sends visitors to this node. Masters before version 0.7 fail the call.
+/// `None` unless a provider sends visitors to this node.
 async fn entry_point(app: &App, node: &str) -> Option<GetEntryPointResponse> {
     let status = app.api.entry_point().await.ok()?;
     let is_entry_node = status.nodes.iter().any(|one| one.name == node && !one.addresses.is_empty());

@@ -78,6 +78,18 @@ async fn login_is_stored_and_reused() {
     assert!(ended.err.contains("next: skein login skl_...@HOST:PORT"), "{}", ended.err);
 }
 
+/// `skein backup save` needs a login.
+#[tokio::test]
+async fn a_cluster_before_0_7_accepts_a_login() {
+    let (world, key, folder) = (world(), ClusterKey::generate(), tempfile::tempdir().unwrap());
+    world.lock().unwrap().users = vec![anna()];
+    world.lock().unwrap().status = super::fake::master_status(6, 6);
+    let a = encrypted(serve("a", &world).await, &key).await;
+    let token = TokenText::generate(TokenPurpose::Login, key.pin());
+    let ended = skein_at_home(folder.path(), &a, &format!("login {token}@{a}")).await;
+    assert_eq!(ended.code, 0, "{ended:?}");
+}
+
 #[tokio::test]
 async fn tls_mismatches_are_explained() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
@@ -128,8 +140,8 @@ async fn masters_that_need_a_login_do_not_count_as_failed() {
     };
     let ended = skein(&[&socket], "cluster status").await;
     assert!(ended.out.contains("2 of 2 voters available") && ended.out.contains("follower"), "{ended:?}");
-    // A master of version 0.2 cannot query the others.
-    world.lock().unwrap().refusals.insert("get_member_status", [tonic::Status::unimplemented("")].into());
+    // The local master fails to relay the query.
+    world.lock().unwrap().refusals.insert("get_member_status", [tonic::Status::internal("")].into());
     let ended = skein(&[&socket], "cluster status").await;
     assert_eq!(ended.code, 0, "{}", ended.err);
     for said in [

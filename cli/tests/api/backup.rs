@@ -107,6 +107,15 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[tokio::test]
+async fn a_cluster_before_0_7_can_be_saved() {
+    let (world, folder) = (world(), tempfile::tempdir().expect("a folder"));
+    world.lock().unwrap().status = super::fake::master_status(6, 6);
+    world.lock().unwrap().backup = vec![content(None)];
+    let ended = run(folder.path(), &serve("a", &world).await, "backup save b").await;
+    assert_eq!((ended.code, files(folder.path()).len()), (0, 1), "{ended:?}");
+}
+
+#[tokio::test]
 async fn backup_save_is_atomic() {
     let world = world();
     let a = serve("a", &world).await;

@@ -52,6 +52,12 @@ pub struct FakeClusterState {
     pub nodes: Vec<v1::Node>,
     pub events: Vec<v1::Event>,
     pub status: v1::GetStatusResponse,
+    /// Replaces `status` at the next read of the settings, as when a master catches up with the leader.
+    pub caught_up_status: Option<v1::GetStatusResponse>,
+    /// Whether a list of nodes has the version header, which masters after 0.7 send.
+    pub sends_version: bool,
+    /// The version header of the last request for a list of nodes.
+    pub client_version: Option<String>,
     pub config: v1::GetClusterConfigResponse,
     pub rebalance: v1::RebalanceResponse,
     pub plan: v1::PlanServicesResponse,
@@ -138,6 +144,12 @@ fn router(name: &str, world: &Arc<Mutex<FakeClusterState>>) -> Router {
         .add_service(ClusterServiceServer::new(fake))
 }
 
+/// The status of a master of version 0.`supported_level`, in a cluster at `level`.
+pub fn master_status(supported_level: u32, level: u32) -> v1::GetStatusResponse {
+    let (cluster_id, version) = ("c".to_owned(), format!("0.{supported_level}.0"));
+    v1::GetStatusResponse { cluster_id, version, supported_level, level, ..Default::default() }
+}
+
 /// A status with an `ErrorInfo`.
 pub fn status(code: Code, reason: &str, message: &str) -> Status {
     let details = ErrorDetails::with_error_info(reason, "skein.io", HashMap::new());
@@ -192,13 +204,18 @@ impl FakeClusterState {
         Ok(service)
     }
 
-    /// The status as masters of 0.1 report it, without a readiness.
+    /// The status that follows from the instances that watches have reported.
     fn counts(&self, service: &v1::Service) -> Option<v1::ServiceStatus> {
         let v1::service_spec::Mode::Replicated(mode) = service.spec.as_ref()?.mode? else { return None };
         let own = self.reported.values().filter(|instance| instance.service_id == service.id);
         let observed = own.filter_map(|instance| instance.observed.as_ref());
         let ready = u32::try_from(observed.filter(|one| one.phase() == v1::Phase::Ready).count()).ok()?;
-        Some(v1::ServiceStatus { desired: mode.replicas?, ready, updated: ready, ..Default::default() })
+        let desired = mode.replicas?;
+        let state =
+            if ready >= desired { v1::ReadinessState::Healthy } else { v1::ReadinessState::Converging };
+        let summary = format!("{ready}/{desired} ready");
+        let readiness = Some(v1::Readiness { state: state.into(), summary, ..Default::default() });
+        Some(v1::ServiceStatus { desired, ready, updated: ready, readiness, ..Default::default() })
     }
 }
 

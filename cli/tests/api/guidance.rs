@@ -40,11 +40,11 @@ async fn mistyped_name_gets_a_suggestion() {
 async fn node_removal_lists_lost_volumes() {
     let world = world();
     let mut broken = node("n3");
-    broken.local_volumes = vec![v1::LocalVolume {
-        handover: String::new(),
-        name: "shop_data".to_owned(),
-        instance_name: "shop_db.1".to_owned(),
-        is_awaited: true,
+    broken.data = vec![v1::NodeData {
+        kind: v1::DataKind::Volume.into(),
+        source: "shop_data".to_owned(),
+        owner: "shop_db.1".to_owned(),
+        need: v1::DataNeed::InUse.into(),
     }];
     world.lock().unwrap().nodes = vec![broken];
     let a = serve("a", &world).await;

@@ -144,8 +144,8 @@ async fn top_works_without_charts_and_supports_wide_output() {
         let mut world = world.lock().unwrap();
         world.instance_usage = vec![usage];
         world.instances = vec![instance("web", 1, v1::Phase::Ready)];
-        let old = tonic::Status::unimplemented("older masters");
-        world.refusals.insert("query_metrics", [old].into());
+        let refusal = tonic::Status::permission_denied("no history");
+        world.refusals.insert("query_metrics", [refusal].into());
     }
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "top instances --service web -o wide").await;

@@ -123,13 +123,12 @@ async fn cluster_status_queries_each_member() {
 }
 
 #[tokio::test]
-async fn doctor_diagnoses_masters_that_do_not_report_health() {
+async fn doctor_reports_unreachable_masters_even_if_the_diagnosis_fails() {
     let world = world();
     let a = serve("m1", &world).await;
-    // Its port is open, so only the missing round-trip time shows the fault.
-    let members = vec![v1::Member { name: "m2".to_owned(), api_address: a.clone(), ..Default::default() }];
-    world.lock().unwrap().status =
-        v1::GetStatusResponse { leader: "m1".to_owned(), members, ..Default::default() };
+    let (api_address, health) = (a.clone(), v1::MemberHealth::Unreachable.into());
+    world.lock().unwrap().status.members =
+        vec![v1::Member { name: "m2".to_owned(), api_address, health, ..Default::default() }];
     let ended = skein(&[&a], "doctor").await;
     assert!(ended.out.contains(&format!("failed   masters     m2 at {a} is unreachable\n")), "{ended:?}");
 }
@@ -146,7 +145,7 @@ fn line(instance: &str, seconds: i64, text: &str) -> Result<v1::StreamLogsRespon
 }
 
 #[tokio::test]
-async fn logs_resume_by_time_for_a_master_of_0_4() {
+async fn a_search_of_logs_resumes_by_time() {
     let world = world();
     add_service(&world, service("web", 2));
     let a = serve("a", &world).await;
@@ -162,40 +161,14 @@ async fn logs_resume_by_time_for_a_master_of_0_4() {
             }),
         ],
     ]);
-    let ended = skein(&[&a], "logs web --tail 5").await;
-    assert_eq!(ended.out, "web.1 | one\nweb.10 | two\nweb.1  | three\n");
+    let ended = skein(&[&a], "logs web --all --tail 5 --no-prefix").await;
+    assert_eq!(ended.out, "one\ntwo\nthree\n");
     assert_eq!(ended.err, "web.3: its node is away\nskein: failed to read the logs for web.3\n");
     assert_eq!(ended.code, 1);
     assert_eq!(
         world.lock().unwrap().keys("stream_logs"),
-        [
-            "Some(Service(\"id-web\")) tail Some(5) since None",
-            "Some(Service(\"id-web\")) tail None since Some(10)"
-        ]
+        ["Some(Service(\"web\")) tail Some(5) since None", "Some(Service(\"web\")) tail None since Some(10)"]
     );
-}
-
-#[tokio::test]
-async fn following_retries_unreachable_instances_for_a_master_of_0_4() {
-    let world = world();
-    add_service(&world, service("web", 2));
-    let a = serve("a", &world).await;
-    let away = v1::StreamLogsResponse {
-        instance_name: "web-2".to_owned(),
-        error: "its node is away".to_owned(),
-        ..Default::default()
-    };
-    world.lock().unwrap().logs = VecDeque::from([
-        vec![line("web-1", 10, "one"), Ok(away)],
-        vec![
-            line("web-1", 10, "one"),
-            line("web-2", 12, "back again"),
-            Err(Status::invalid_argument("enough")),
-        ],
-    ]);
-    let ended = skein(&[&a], "logs -f web").await;
-    assert_eq!(ended.out, "web-1 | one\nweb-2 | back again\n");
-    assert_eq!(ended.err, "web-2: its node is away\nskein: enough\n");
 }
 
 fn event(sequence: u64, message: &str) -> v1::Event {

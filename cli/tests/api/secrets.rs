@@ -193,31 +193,3 @@ async fn secrets_are_rolled_out_after_the_services_are_applied() {
     assert_eq!(writes, ["set_secret", "apply_service", "apply_service", "set_secret"]);
     assert!(!world.secrets["shop_password"].0.rollout_pending);
 }
-
-#[tokio::test]
-async fn a_password_on_a_route_is_not_sent_to_masters_that_would_ignore_it() {
-    let world = world();
-    let a = serve("a", &world).await;
-    let folder = tempfile::tempdir().expect("a folder");
-    let compose = "services: { web: { image: x, x-skein: { routes: [{ port: 80, auth: { basic: users } }] } } }\n\
-                   secrets: { users: { file: password.txt } }";
-    write(folder.path(), compose, "bob:{SHA}w3QkzGJswDXW5OKZHAJw0FELjfM=");
-    for (level, is_deployed) in [(2, false), (3, true)] {
-        world.lock().unwrap().status.level = level;
-        let ended = run(folder.path(), &a, "stack deploy -c compose.yaml shop --detach").await;
-        assert_eq!(ended.code == 0, is_deployed, "{ended:?}");
-        assert_eq!(world.lock().unwrap().services.contains_key("shop_web"), is_deployed);
-    }
-}
-
-#[tokio::test]
-async fn a_setting_that_an_earlier_master_would_ignore_is_rejected() {
-    let world = world();
-    world.lock().unwrap().status.level = 2;
-    let a = serve("a", &world).await;
-    let folder = tempfile::tempdir().expect("a folder");
-    write(folder.path(), "services: { db: { image: postgres, shm_size: 1g } }", "");
-    let ended = run(folder.path(), &a, "apply -f compose.yaml --name shop").await;
-    assert!(ended.code == 1 && ended.err.contains("require version 0.3 on all masters"), "{ended:?}");
-    assert!(world.lock().unwrap().services.is_empty());
-}

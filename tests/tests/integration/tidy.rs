@@ -96,6 +96,7 @@ fn pure_cores_have_no_io_dependencies() {
         ("master/planner/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/autoscaler/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/metrics/Cargo.toml", &["skein-common", "skein-master-state", "thiserror"]),
+        ("master/diagnosis/Cargo.toml", &["skein-common", "skein-proto", "skein-text"]),
         (
             "master/leader/Cargo.toml",
             &[
@@ -135,6 +136,21 @@ fn pure_cores_have_no_io_dependencies() {
                 .map(|name| format!("{manifest}: {name}")),
         );
     }
+}
+
+/// Also covers dev-dependencies. Tests that need both sides belong in `tests`.
+#[test]
+fn only_the_cli_and_the_tests_depend_on_crates_of_the_cli() {
+    let mut manifests = sources();
+    manifests.retain(|file| file.path.ends_with("/Cargo.toml") && !file.path.starts_with("tests/"));
+    let (of_cli, others): (Vec<_>, Vec<_>) = manifests.iter().partition(|file| file.path.starts_with("cli/"));
+    let names = Vec::from_iter(of_cli.iter().filter_map(|file| file.text.split('"').nth(1)));
+    assert!(names.contains(&"skein-output"), "the crates are found: {names:?}");
+    let breaches = others.iter().flat_map(|file| {
+        let keys = file.text.lines().filter_map(|line| line.split([' ', '.']).next());
+        keys.filter(|key| names.contains(key)).map(|key| format!("{}: {key}", file.path))
+    });
+    check("move what both sides need to common or master", breaches);
 }
 
 /// Returns the names under `[dependencies]`, without dev-dependencies.

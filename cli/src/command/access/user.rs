@@ -10,7 +10,7 @@ use skein_proto::{
 };
 
 use super::token::print_new;
-use crate::{app::App, command::each, completion, failure::Failure, legacy::capabilities};
+use crate::{app::App, command::each, completion, failure::Failure};
 
 /// Manage users
 #[derive(Debug, clap::Subcommand)]
@@ -155,9 +155,6 @@ pub async fn run(app: &App, command: UserSubcommand) -> Result<(), Failure> {
 }
 
 async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
-    if args.restricted {
-        capabilities::require_restricted_users(app).await?;
-    }
     let previous = app.api.users().await?.into_iter().find(|user| user.name == args.name);
     let user = User {
         name: args.name,

@@ -18,14 +18,7 @@ use tokio::sync::oneshot;
 
 pub use self::printer::replica_name;
 use self::reader::LogStreamReader;
-use crate::{
-    app::App,
-    command::workloads::job::order_of_runs,
-    completion,
-    failure::Failure,
-    legacy::{capabilities, instance_names},
-    time_argument,
-};
+use crate::{app::App, command::workloads::job::order_of_runs, completion, failure::Failure, time_argument};
 
 /// Show the container logs of a service or an instance
 ///
@@ -125,7 +118,7 @@ pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
     // Unlike an ID, the name of a container also belonged to the replica's earlier instances.
     if options.reads_archives()
         && service.as_ref().is_err_and(Failure::is_not_found)
-        && let Ok(instance) = instance_names::find(&app.api, &target).await
+        && let Ok(instance) = app.api.instance(&target).await
         && instance.id != target
         && !instance.observed.is_some_and(|observed| means_container_id(&target, &observed.container_id))
     {
@@ -133,15 +126,9 @@ pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
     }
     let by_name = Source::Service(target.clone());
     // The name of a job covers all of its runs, and the name of a replica all of its instances.
-    let covers_more = match (&service, target.rsplit_once('.')) {
-        (Ok(_), _) if options.searches() => true,
-        (Ok(job), _) => {
-            options.follow && job.schedule.is_some() && capabilities::resolves_log_names(app).await
-        }
-        (Err(failure), Some((_, slot))) if options.searches() && failure.is_not_found() => {
-            slot.parse::<u32>().is_ok() || capabilities::resolves_log_names(app).await
-        }
-        (Err(_), _) => false,
+    let covers_more = match &service {
+        Ok(service) => options.searches() || options.follow && service.schedule.is_some(),
+        Err(failure) => options.searches() && failure.is_not_found() && target.contains('.'),
     };
     if covers_more && service.is_ok() {
         return show(app, &options, by_name, false).await;
@@ -228,7 +215,7 @@ async fn resolve(
         Err(failure) if failure.is_not_found() => failure,
         Err(failure) => return Err(failure),
     };
-    let latest = match instance_names::find(&app.api, target).await {
+    let latest = match app.api.instance(target).await {
         Err(failure) if failure.is_not_found() => return Err(not_found),
         found => found?,
     };

@@ -165,7 +165,7 @@ async fn attend(app: &App, job: &Service, args: &RunOptions, keep: &mut bool) ->
         _ => {
             *keep = true;
             return Err(Failure::Failed(format!(
-                "{name} started without waiting for skein: upgrade the agent on {}\nnext: skein logs -f {name}",
+                "{name} started on {} without waiting for skein\nnext: skein logs -f {name}",
                 instance.node_name
             )));
         }

@@ -16,7 +16,7 @@ use skein_proto::{
     v1::{self, AlertPhase},
 };
 
-use crate::{app::App, command::each, failure::Failure, files, legacy::capabilities};
+use crate::{app::App, command::each, failure::Failure, files};
 
 /// List alerts and manage alert rules, receivers and silences
 #[derive(Debug, clap::Subcommand)]
@@ -244,9 +244,6 @@ async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
     let file = AlertFile::read(&shown, &text).map_err(Failure::File)?;
     for warning in file.warnings() {
         app.terminal.print_stderr(&warning.to_string());
-    }
-    if file.config.has_chat_receiver() {
-        capabilities::require_chat_receivers(app).await?;
     }
     let set = app.api.set_alert_config((&file.config).into(), args.etag, args.dry_run).await;
     let etag = set.map_err(|failure| match failure {

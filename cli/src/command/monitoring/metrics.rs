@@ -124,11 +124,6 @@ fn request(args: &QueryArgs) -> Result<QueryMetricsRequest, Failure> {
 
 async fn query(app: &App, args: &QueryArgs) -> Result<(), Failure> {
     let answer = app.api.query_metric_range(request(args)?).await?;
-    if answer.resolution.is_none() && (args.peak || args.until.is_some()) {
-        return Err(Failure::Failed(
-            "the leader does not support --until or --peak: upgrade the masters".to_owned(),
-        ));
-    }
     for warning in &answer.warnings {
         app.terminal.print_stderr(&format!("warning: {}", text::printable(warning)));
     }

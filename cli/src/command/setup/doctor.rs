@@ -6,13 +6,14 @@ mod cluster;
 
 use std::{path::Path, time::Duration};
 
+use skein_master_diagnosis as diagnosis;
 use skein_output::{
     OutputFormat,
     check::{
         CheckResult,
         CheckStatus::{self, Failed, Skipped, Warning},
     },
-    diagnosis, text,
+    text,
 };
 
 use crate::{

@@ -163,7 +163,7 @@ fn explain(failure: Failure) -> Failure {
              removal\n{NEW_TOKEN}"
         )),
         Failure::Refused(rejection) => Failure::Failed(format!(
-            "the masters cannot check the token: {}\nnext: make sure that they run version 0.3 or later",
+            "the masters cannot check the token: {}\nnext: run skein doctor on a master",
             rejection.message
         )),
         Failure::Unreachable(attempts)

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
-use skein_output::{node::name, node::needed_data, text};
+use skein_output::{node::name, text};
 use skein_proto::v1::{Availability, DataKind, DataNeed, Liveness, MemberRole, Node, NodeData};
 use tokio::time::timeout;
 
@@ -192,12 +192,6 @@ async fn check(host: &Installation, standing: MasterStanding, node: Option<&Node
         (_, Some(node), _) if !node.removal_obstacle.is_empty() => {
             Err(format!("this node {}\nnext: {}", node.removal_obstacle, remedies(node)))
         }
-        // Masters before version 0.5 only list the data.
-        (_, Some(node), _) if !needed_data(node).is_empty() => Err(format!(
-            "this node has the only copy of this data: {}\n\
-             next: move it (see skein volume --help), or abandon it with skein leave --force",
-            needed_data(node).join(", ")
-        )),
         (_, None, Some(id)) if host.has_node() => {
             let docker = DockerEndpoint::of(&host.agent.settings);
             let (name, volumes) =
@@ -231,7 +225,7 @@ async fn leave_as_node(
     if let Some(node) = node.as_ref().filter(|node| !args.force && node.liveness() == Liveness::Ready) {
         leaving::require_other_entry_node(app, name(node)).await?;
         match app.api.leave_traffic(&node.id).await {
-            // Masters before version 0.4 do not support it. The drain reports any other rejection.
+            // The drain reports a rejection.
             Ok(()) | Err(Failure::Refused(_)) => leaving::wait(app, name(node), args.wait_timeout).await?,
             Err(failure) => return Err(failure),
         }

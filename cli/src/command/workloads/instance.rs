@@ -9,7 +9,6 @@ use crate::{
     app::App,
     completion,
     failure::Failure,
-    legacy::instance_names,
     names::NameKind,
     progress::{self, WaitArgs, WaitGoal},
     watch::live::{self, RefreshTrigger},
@@ -117,7 +116,7 @@ pub async fn run(app: &App, command: InstanceCommand) -> Result<(), Failure> {
 }
 
 async fn find(app: &App, reference: &str) -> Result<Instance, Failure> {
-    match instance_names::find(&app.api, reference).await {
+    match app.api.instance(reference).await {
         Err(failure) if failure.is_not_found() => {
             Err(crate::command::not_found(app, NameKind::Instance, reference).await)
         }

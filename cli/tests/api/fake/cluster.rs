@@ -1,10 +1,11 @@
 //! Nodes, events, members and settings of the fake masters' cluster.
 
+use skein_proto::VERSION_HEADER;
 use skein_proto::v1::{
     self, cluster_service_server::ClusterService, event_service_server::EventService,
     node_service_server::NodeService,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, metadata::MetadataValue};
 
 use super::{FakeMasterServer, FakeResult, ScriptedStream, not_found, scripted_stream};
 
@@ -22,15 +23,22 @@ impl NodeService for FakeMasterServer {
     }
 
     async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> FakeResult<v1::ListNodesResponse> {
-        let world = self.call("list_nodes", request.into_inner().consistency)?;
-        Ok(Response::new(v1::ListNodesResponse { nodes: world.nodes.clone(), ..Default::default() }))
+        let mut world = self.call("list_nodes", request.get_ref().consistency)?;
+        let version = request.metadata().get(VERSION_HEADER).and_then(|value| value.to_str().ok());
+        world.client_version = version.map(str::to_owned);
+        let mut response =
+            Response::new(v1::ListNodesResponse { nodes: world.nodes.clone(), ..Default::default() });
+        if world.sends_version {
+            response.metadata_mut().insert(VERSION_HEADER, MetadataValue::from_static("0.8.0"));
+        }
+        Ok(response)
     }
 
     async fn list_node_conditions(
         &self,
         _: Request<v1::ListNodeConditionsRequest>,
     ) -> FakeResult<v1::ListNodeConditionsResponse> {
-        Err(Status::unimplemented("as in version 0.2"))
+        Err(Status::unimplemented("list_node_conditions"))
     }
 
     async fn leave_traffic(
@@ -120,21 +128,21 @@ impl ClusterService for FakeMasterServer {
     }
 
     async fn diagnose(&self, _: Request<v1::DiagnoseRequest>) -> FakeResult<v1::DiagnoseResponse> {
-        Err(Status::unimplemented("as in version 0.6"))
+        Err(Status::unimplemented("diagnose"))
     }
 
     async fn get_entry_point(
         &self,
         _: Request<v1::GetEntryPointRequest>,
     ) -> FakeResult<v1::GetEntryPointResponse> {
-        Err(Status::unimplemented("as in version 0.6"))
+        Err(Status::unimplemented("get_entry_point"))
     }
 
     async fn test_entry_point(
         &self,
         _: Request<v1::TestEntryPointRequest>,
     ) -> FakeResult<v1::TestEntryPointResponse> {
-        Err(Status::unimplemented("as in version 0.6"))
+        Err(Status::unimplemented("test_entry_point"))
     }
 
     async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> FakeResult<v1::AddMasterResponse> {
@@ -162,7 +170,10 @@ impl ClusterService for FakeMasterServer {
         &self,
         request: Request<v1::GetClusterConfigRequest>,
     ) -> FakeResult<v1::GetClusterConfigResponse> {
-        let world = self.call("get_cluster_config", request.into_inner().consistency)?;
+        let mut world = self.call("get_cluster_config", request.into_inner().consistency)?;
+        if let Some(status) = world.caught_up_status.take() {
+            world.status = status;
+        }
         Ok(Response::new(world.config.clone()))
     }
 

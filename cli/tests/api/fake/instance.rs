@@ -23,7 +23,7 @@ impl InstanceService for FakeMasterServer {
     ) -> FakeResult<v1::GetInstanceResponse> {
         let id = request.into_inner().instance;
         let world = self.call("get_instance", &id)?;
-        let instance = world.instances.iter().find(|instance| instance.id == id).cloned();
+        let instance = world.instances.iter().find(|one| one.id == id || one.name == id).cloned();
         let instance =
             instance.ok_or_else(|| status(Code::NotFound, "NOT_FOUND", "there is no such instance"))?;
         Ok(Response::new(v1::GetInstanceResponse { instance: Some(instance) }))

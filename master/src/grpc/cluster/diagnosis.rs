@@ -1,12 +1,12 @@
-//! `Diagnose`: collects the facts that the caller may read. See `diagnosis` in `cli/output` for the rules.
+//! `Diagnose`: collects the facts that the caller may read. See `master/diagnosis` for the rules.
 //!
 //! Invariant: the master that receives the call serves it, so it works without a leader and with an older one.
 
 use std::{sync::Arc, time::Duration};
 
 use skein_common::alert::AlertConfig;
+use skein_master_diagnosis::{ClusterFacts, diagnose};
 use skein_master_state::ClusterState;
-use skein_output::diagnosis::{ClusterFacts, diagnose};
 use skein_proto::v1::{
     self, cluster_service_server::ClusterService as _, node_service_server::NodeService as _,
     volume_service_server::VolumeService as _,
@@ -50,7 +50,7 @@ async fn collect_facts(api: &Api, state: Arc<ClusterState>, deadline: Instant) -
         nodes: state.nodes().map(|node| view::node_with_volumes(&state, node)).collect(),
         services: state.services().map(|service| view::service(&state, service)).collect(),
         alerts,
-        entry_point: Some(super::entry_point::status(&state)),
+        entry_point: super::entry_point::status(&state),
         single_node_hosts: hosts.into_iter().map(|(host, node)| (host, state.node_name(node))).collect(),
         volumes: volumes.ok().and_then(Result::ok).map(Response::into_inner),
         conditions: conditions.ok().and_then(Result::ok).map(Response::into_inner),

@@ -4,17 +4,14 @@ use std::collections::BTreeSet;
 
 use clap::builder::NonEmptyStringValueParser;
 use skein_common::cluster::VolumeBackupConfig;
-use skein_output::{
-    text::{self, printable},
-    volume::backup_warnings,
-};
+use skein_master_diagnosis::volumes::backup_warnings;
+use skein_output::text::{self, printable};
 use skein_proto::v1;
 
 use crate::{
     app::App,
     command::{each, resources::volume::back_up},
     failure::Failure,
-    legacy::capabilities,
 };
 
 /// Back up the data of all current and future services on a schedule
@@ -115,7 +112,6 @@ async fn configure(
     app: &App,
     change: impl FnOnce(VolumeBackupConfig) -> VolumeBackupConfig,
 ) -> Result<(VolumeBackupConfig, VolumeBackupConfig), Failure> {
-    capabilities::require_implicit_backups(app).await?;
     let known = app.api.cluster_config().await?;
     let mut config = known.config.unwrap_or_default();
     let before = VolumeBackupConfig::from(config.volume_backups.unwrap_or_default());

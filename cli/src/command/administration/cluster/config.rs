@@ -227,7 +227,7 @@ pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<(), Failure> {
     let config = changed(known.config.as_ref(), args)?;
     let sent = reflect(Some(&config))?;
     let answer = app.api.set_cluster_config(config, &known.etag).await?;
-    // The masters cannot tell this from a request of an older client that does not know the setting.
+    // The masters cannot tell this from a request that merely omits the setting.
     let stored = reflect(answer.config.as_ref())?;
     for key in keys(&stored.descriptor(), &[]).iter().filter(|key| args.unset.contains(&key.name)) {
         if let (None, Some(value)) = (key.read(&sent), key.read(&stored)) {

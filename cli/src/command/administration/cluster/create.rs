@@ -20,9 +20,10 @@ use skein_proto::v1::Node;
 use self::{package::PackageFile, result::MasterAccess, roles::MachineFacts, ssh::SshHost};
 use crate::{app::App, failure::Failure, host::public_address, ssh_tunnel};
 
-/// Prints nothing without Skein. The lock waits for an `init` or `join` that has outlived an interrupted run.
+/// Prints nothing without Skein. Version 0.7 is the first with `entry-point`.
+/// The lock waits for an `init` or `join` that has outlived an interrupted run.
 const DESCRIBE: &str = r#"command -v skein >/dev/null && [ -d /etc/skein ] || exit 0
-skein cluster create --help >/dev/null 2>&1 || { echo "install version 0.6 or later over $(skein --version)" >&2; exit 1; }
+skein cluster entry-point --help >/dev/null 2>&1 || { echo "install version 0.7 or later over $(skein --version)" >&2; exit 1; }
 flock /etc/skein skein cluster create --describe"#;
 const SKEIN: &str = r#"exec skein --quiet "$@""#;
 const JOIN: &str = r#"SKEIN_JOIN=$(cat); export SKEIN_JOIN; exec skein --quiet join "$@""#;

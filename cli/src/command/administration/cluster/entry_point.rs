@@ -16,7 +16,7 @@ use skein_proto::{
 };
 use tokio::{net::lookup_host, time::timeout};
 
-use crate::{app::App, failure::Failure, files, legacy::capabilities};
+use crate::{app::App, failure::Failure, files};
 
 const MAX_SECRET_BYTES: u64 = 16 << 10;
 const LOOKUP_WITHIN: Duration = Duration::from_secs(1);
@@ -73,7 +73,6 @@ fn parse_ttl(text: &str) -> Result<Duration, humantime::DurationError> {
 }
 
 pub async fn run(app: &App, command: EntryPointCommand) -> Result<(), Failure> {
-    capabilities::require_entry_point(app).await?;
     match command {
         EntryPointCommand::Set(args) => set(app, args).await,
         EntryPointCommand::Status => status(app).await,

@@ -65,7 +65,7 @@ fn progress(nodes: &[String], clients: &[PlainClient]) -> String {
     text.push_str(if nodes.is_empty() && clients.is_empty() {
         "next: skein cluster secure --finish\n"
     } else {
-        "next: upgrade these agents, and log in on these machines with skein login\n"
+        "next: check that these agents are connected, and log in on these machines with skein login\n"
     });
     text
 }
@@ -87,7 +87,7 @@ mod tests {
             [
                 "nodes without a key: n2",
                 "without TLS: 10.0.0.9 (NodeService/ListNodes)",
-                "next: upgrade these agents, and log in on these machines with skein login",
+                "next: check that these agents are connected, and log in on these machines with skein login",
             ]
         );
         assert!(progress(&[], &[]).ends_with("next: skein cluster secure --finish\n"));

@@ -352,13 +352,13 @@ mod tests {
             answer: Ok(answer),
             lags: false,
         };
-        let earlier = status("0.1.0", 0, "");
-        let mixed = [earlier.clone(), status("0.2.0", 2, "m1 runs an earlier version: upgrade it")];
+        let earlier = status("0.7.0", 7, "");
+        let mixed = [earlier.clone(), status("0.8.0", 8, "m1 runs 0.7.0: upgrade it")];
         assert_eq!(
             unfinished_upgrade(&mixed.map(view)),
-            "new features in 0.2.0 are disabled until all masters are upgraded; m1 runs an earlier version: upgrade it\n\n"
+            "new features in 0.8.0 are disabled until all masters are upgraded; m1 runs 0.7.0: upgrade it\n\n"
         );
-        assert_eq!(unfinished_upgrade(&[view(earlier), view(status("0.2.0", 2, ""))]), "");
+        assert_eq!(unfinished_upgrade(&[view(earlier), view(status("0.8.0", 8, ""))]), "");
     }
 
     #[test]

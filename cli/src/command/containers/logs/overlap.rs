@@ -1,4 +1,4 @@
-//! Continues a stream that has no positions: a search, or any stream from a master before version 0.5.
+//! Continues a stream that has no positions: a search, or the logs of previous containers.
 //!
 //! It is reopened at an earlier time, and the lines that it repeats are recognized by counting.
 

@@ -128,6 +128,6 @@ mod tests {
         };
         assert_eq!(instance_label(&message(2), false), "web.1 #2");
         assert_eq!(instance_label(&message(1), true), "web.1 #1 0c5jk3w2m8q4v");
-        assert_eq!(instance_label(&message(0), false), "web.1", "an older agent does not send it");
+        assert_eq!(instance_label(&message(0), false), "web.1", "the attempt is unknown");
     }
 }

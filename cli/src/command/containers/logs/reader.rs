@@ -1,7 +1,7 @@
 //! Reads one log stream, and resumes it on another master when it breaks. The leader adds new instances and retries
 //! unreachable nodes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use futures_util::future::OptionFuture;
 use skein_output::text::printable;
@@ -12,10 +12,7 @@ use skein_proto::{
         stream_logs_request::Source,
     },
 };
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep_until},
-};
+use tokio::sync::oneshot;
 use tonic::{Code, Status, Streaming};
 
 use super::{LogOptions, overlap::Overlap, printer::LogPrinter, problems::LogProblems};
@@ -26,12 +23,8 @@ use crate::{
     masters::{RequestRetry, RetrySafety},
 };
 
-/// A master before version 0.5 does not retry an unreachable node, so a followed stream is reopened after this time.
-const REOPEN_AFTER: Duration = Duration::from_secs(3);
-
 enum StreamEnd {
     Complete,
-    Reopen,
     Failed(Status),
 }
 
@@ -128,7 +121,6 @@ impl<'a> LogStreamReader<'a> {
                         // The result is that of the containers, even if lines are missing.
                         StreamEnd::Complete if self.last.is_some() => return Ok(()),
                         StreamEnd::Complete => return self.finish(),
-                        StreamEnd::Reopen => continue,
                         StreamEnd::Failed(status) if is_transient(status.code()) => status,
                         StreamEnd::Failed(status) => return Err(status.into()),
                     };
@@ -155,15 +147,9 @@ impl<'a> LogStreamReader<'a> {
     }
 
     async fn read(&mut self, mut stream: Streaming<StreamLogsResponse>) -> Result<StreamEnd, Failure> {
-        let (mut has_positions, mut reopen_at) = (false, None);
         loop {
             if self.has_read_last() {
                 return Ok(StreamEnd::Complete);
-            }
-            // Without positions, only a stream that is not followed has an end.
-            if self.last.is_some() && self.request.follow && self.revision.is_none() {
-                self.request.follow = false;
-                return Ok(StreamEnd::Reopen);
             }
             let next = tokio::select! {
                 biased;
@@ -172,9 +158,6 @@ impl<'a> LogStreamReader<'a> {
                     continue;
                 }
                 next = stream.message() => next,
-                () = sleep_until(reopen_at.unwrap_or_else(Instant::now)), if reopen_at.is_some() => {
-                    return Ok(StreamEnd::Reopen);
-                }
             };
             let message = match next {
                 Ok(Some(message)) => message,
@@ -182,20 +165,7 @@ impl<'a> LogStreamReader<'a> {
                 Err(status) => return Ok(StreamEnd::Failed(status)),
             };
             self.retry = None;
-            has_positions |= message.progress.is_some();
-            if !has_positions && self.revision.take().is_some() {
-                // This master has ignored the cursors.
-                self.cursors.clear();
-                return Ok(StreamEnd::Reopen);
-            }
-            if !has_positions && self.args.follow && !message.error.is_empty() {
-                reopen_at.get_or_insert(Instant::now() + REOPEN_AFTER);
-            }
             self.handle(message)?;
-        }
-        if let Some(at) = reopen_at {
-            sleep_until(at).await;
-            return Ok(StreamEnd::Reopen);
         }
         if !self.cursors.is_empty() {
             return Ok(StreamEnd::Failed(Status::unavailable(
@@ -211,10 +181,6 @@ impl<'a> LogStreamReader<'a> {
             self.cursors.extend(cursors.into_iter().map(|cursor| (cursor.instance_id.clone(), cursor)));
             return Ok(());
         }
-        // A master before version 0.5 sends the whole stack.
-        if self.revision.is_none() && !is_of_services(&message, &self.request.services) {
-            return Ok(());
-        }
         self.has_restarted |= message.position.map_or(message.attempt, |position| position.attempt) > 1;
         if message.mark() == LogMark::End {
             self.cursors.remove(&message.instance_id);
@@ -226,11 +192,6 @@ impl<'a> LogStreamReader<'a> {
         }
         if !message.is_line() || !self.overlap.is_new(&message) {
             return Ok(());
-        }
-        if message.service_name.is_empty() && (self.args.all || self.args.filters()) {
-            return Err(Failure::Failed(
-                "the leader does not support --all, --grep or --until: upgrade the masters".to_owned(),
-            ));
         }
         self.printer.show(&message)
     }
@@ -250,11 +211,6 @@ impl<'a> LogStreamReader<'a> {
         // Unreachable nodes have been reported, but a mistyped name is the more likely cause of an empty result.
         self.if_empty.filter(|_| is_empty).or(failure).map_or(Ok(()), Err)
     }
-}
-
-fn is_of_services(message: &StreamLogsResponse, services: &[String]) -> bool {
-    let is_own = |service: &String| message.instance_name.starts_with(&format!("{service}."));
-    services.is_empty() || services.iter().any(is_own)
 }
 
 const fn is_transient(code: Code) -> bool {

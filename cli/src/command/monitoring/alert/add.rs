@@ -8,9 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use hyper::Uri;
 use skein_common::alert::{AlertConfig, AlertReceiverSpec, ChatFormat, ReceiverKind};
 
-use crate::{
-    app::App, command::resources::secret::read_secret_input, failure::Failure, legacy::capabilities,
-};
+use crate::{app::App, command::resources::secret::read_secret_input, failure::Failure};
 
 const MAX_URL_BYTES: u64 = 2048;
 
@@ -42,7 +40,6 @@ fn format_parser() -> impl TypedValueParser<Value = ChatFormat> {
 
 pub async fn run(app: &App, args: AddArgs) -> Result<(), Failure> {
     let AddArgs { name, format, url } = args;
-    capabilities::require_chat_receivers(app).await?;
     let url = match url {
         Some(url) => url.into_bytes(),
         None => {

@@ -7,7 +7,7 @@
 use std::{cell::RefCell, convert::Infallible, future::pending, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::poll_fn, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Version, header::HeaderValue};
 use prost::Message;
@@ -88,10 +88,6 @@ impl Proxy<'_> {
         let (request, mut reason) = (request.map(drop), String::new());
         for _ in 0..=self.masters.addresses().len() {
             match self.forward(request.clone().map(|()| Body::empty())).await {
-                Ok(response) if response.headers().contains_key("grpc-status") => {
-                    reason = "this master has no console: upgrade the masters to 0.3 or later".to_owned();
-                    self.masters.fail_over();
-                }
                 Ok(response) => return response,
                 Err(status) => status.message().clone_into(&mut reason),
             }
@@ -134,16 +130,12 @@ impl Proxy<'_> {
         }
         let (address, mut connection) =
             connected.map_err(|attempt| unreachable(attempt.address, attempt.reason.to_string()))?;
-        let result =
-            match poll_fn(|context| Service::<Request<Body>>::poll_ready(&mut connection, context)).await {
-                Ok(()) => connection.call(request).await,
-                Err(error) => Err(error),
-            };
+        let result = connection.call(request).await;
         let is_usable = result.as_ref().is_ok_and(|response| !has_no_leader(response.headers()));
         if !is_usable {
             self.masters.fail_over_from(&address);
         }
-        Ok(result.map_err(|error| unreachable(address, last_source(&error)))?.map(Body::new))
+        result.map_err(|error| unreachable(address, last_source(&error)))
     }
 }
 

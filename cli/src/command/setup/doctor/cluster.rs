@@ -1,24 +1,29 @@
 //! Gets the diagnosis of the cluster, and adds what only a client can check: whether it reaches every master.
 
 use futures_util::future::join_all;
-use skein_output::check::{CheckResult, CheckStatus::Failed};
+use skein_master_diagnosis::diagnose;
+use skein_output::{
+    check::{CheckResult, CheckStatus::Failed},
+    text,
+};
 use skein_proto::v1::{Member, MemberHealth};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::CALL_TIMEOUT;
-use crate::{app::App, failure::Failure, legacy, progress::probes};
+use crate::{app::App, failure::Failure, progress::probes};
 
 /// # Errors
 /// When no master reports its status.
 pub(super) async fn check(app: &App) -> Result<Vec<CheckResult>, Failure> {
-    let status = legacy::diagnosis::with_health(app.api.status().await?);
+    let status = app.api.status().await?;
     if !status.leader.is_empty() {
         // The diagnosis reports why these reads fail.
         let _ = probes::conditions(&app.api).await;
     }
     let diagnosis = match app.api.diagnose().await {
         Ok(findings) => findings.into_iter().map(CheckResult::from).collect(),
-        Err(_) => Box::pin(legacy::diagnosis::diagnose(app, &status)).await,
+        // The status alone still shows which masters are missing.
+        Err(failure) => diagnose(&status, Err(failure.to_string()), text::now()),
     };
     let is_direct = !app.api.masters.is_tunneled();
     let others = status.members.iter().filter(|member| is_direct && member.name != status.name);

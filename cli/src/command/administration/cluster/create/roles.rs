@@ -25,11 +25,8 @@ pub struct MachineFacts {
     pub is_joining: bool,
     pub socket: String,
     pub key_file: String,
-    /// Empty before version 0.7.
-    #[serde(default)]
     pub addresses: Vec<Ipv4Addr>,
     /// The address in its settings.
-    #[serde(default)]
     pub configured_address: Option<String>,
 }
 

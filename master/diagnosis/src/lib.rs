@@ -1,10 +1,13 @@
-//! The rules that diagnose a cluster. Masters apply them for `Diagnose`, and `skein doctor` for older masters.
+//! The rules that diagnose a cluster. Masters apply them for `Diagnose`.
 //!
 //! Invariant: the result depends only on the arguments. It never quotes the settings of an alert receiver.
 
+pub mod check;
 mod client_addresses;
 mod data;
 mod entry_point;
+mod names;
+pub mod volumes;
 
 use std::{collections::HashMap, net::SocketAddr};
 
@@ -13,14 +16,14 @@ use skein_proto::v1::{
     AlertConfig, AlertRoute, GetEntryPointResponse, GetStatusResponse, ListNodeConditionsResponse,
     ListVolumesResponse, Liveness, Member, MemberHealth, MemberRole, Node, Service,
 };
+use skein_text as text;
 
 use crate::{
     check::{
         CheckResult,
         CheckStatus::{self, Failed, Skipped, Warning},
     },
-    node::name,
-    text, volume,
+    names::node_name,
 };
 
 #[derive(Debug, Default)]
@@ -34,8 +37,7 @@ pub struct ClusterFacts {
     pub volumes: Option<ListVolumesResponse>,
     /// `None` if the call failed.
     pub conditions: Option<ListNodeConditionsResponse>,
-    /// `None` for masters before version 0.7.
-    pub entry_point: Option<GetEntryPointResponse>,
+    pub entry_point: GetEntryPointResponse,
     /// The hosts of routes that resolve to only one node, and that node.
     pub single_node_hosts: Vec<(String, String)>,
 }
@@ -108,15 +110,15 @@ fn cluster(facts: &ClusterFacts, now: Timestamp) -> Vec<CheckResult> {
     }];
     results.extend(down.into_iter().map(down_node));
     if let Some(listed) = &facts.volumes {
-        results.extend(volume::split_warnings(&listed.volumes));
-        results.extend(volume::backup_summary(listed, now));
-        results.extend(volume::backup_warnings(listed, now));
+        results.extend(volumes::split_warnings(&listed.volumes));
+        results.extend(volumes::backup_summary(listed, now));
+        results.extend(volumes::backup_warnings(listed, now));
     } else {
         results.push(Skipped.of("volumes", "the volumes could not be listed", "skein volume ls"));
     }
     results.extend(data::check(&facts.nodes, &facts.services));
     results.extend(client_addresses::check(&facts.services));
-    results.extend(entry_point::check(facts.entry_point.as_ref(), &facts.single_node_hosts));
+    results.extend(entry_point::check(&facts.entry_point, &facts.single_node_hosts));
     results.push(match &facts.alerts {
         Some(config) => alert_receivers(config),
         None => Skipped.of("alerts", "restricted users cannot read the alert configuration", ""),
@@ -131,7 +133,7 @@ fn cluster(facts: &ClusterFacts, now: Timestamp) -> Vec<CheckResult> {
 }
 
 fn down_node(node: &Node) -> CheckResult {
-    let name = name(node);
+    let name = node_name(node);
     let remedy = format!(
         "check that Docker and skein-agent are running on {name}, and read the agent's log; if the machine is \
          gone, run skein volume restore --node {name}, then skein node rm {name}"
@@ -159,7 +161,7 @@ fn alert_receivers(config: &AlertConfig) -> CheckResult {
 
 fn conditions(nodes: &[&Node], report: &ListNodeConditionsResponse) -> Vec<CheckResult> {
     let mut results = Vec::new();
-    let names: HashMap<_, _> = nodes.iter().map(|node| (&node.id, name(node))).collect();
+    let names: HashMap<_, _> = nodes.iter().map(|node| (&node.id, node_name(node))).collect();
     for condition in &report.conditions {
         let Some(name) = names.get(&condition.node_id) else { continue };
         let status = if condition.breaks_traffic { Failed } else { Warning };
@@ -169,11 +171,7 @@ fn conditions(nodes: &[&Node], report: &ListNodeConditionsResponse) -> Vec<Check
     if finished < nodes.len() {
         let message =
             format!("only {finished} of {} have probed all others", text::count(nodes.len(), "node"));
-        results.push(Skipped.of(
-            "network",
-            message,
-            "retry later; agents before version 0.3 or with peer-probes off do not probe",
-        ));
+        results.push(Skipped.of("network", message, "retry later; agents with peer-probes off do not probe"));
     } else if nodes.len() > 1 && !report.conditions.iter().any(|condition| condition.breaks_traffic) {
         results.push(CheckStatus::Ok.of("network", "every node that is up reaches every other", ""));
     }

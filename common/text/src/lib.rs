@@ -1,4 +1,8 @@
 //! Formats ages, amounts and lists in human-readable form, and makes untrusted strings safe to print.
+//!
+//! The masters and the CLI share these formats. See `cli/output` for tables.
+
+pub mod yaml;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -210,13 +214,5 @@ mod tests {
         assert_eq!((percent(1, 3), percent(1, 0)), ("33%".to_owned(), String::new()));
         assert_eq!(enum_word("PHASE_READY", "PHASE_"), "ready");
         assert_eq!(enum_word("PHASE_UNSPECIFIED", "PHASE_"), "");
-    }
-
-    #[test]
-    fn json_and_yaml_escape_all_control_characters() {
-        let value = "é\u{9b}\u{1b}\u{7f}".into();
-        for text in [crate::pretty(&value), crate::yaml::render(&value)] {
-            assert_eq!(text, "\"é\\u009b\\u001b\\u007f\"\n");
-        }
     }
 }

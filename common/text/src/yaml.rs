@@ -100,7 +100,7 @@ fn scalar(text: &str) -> String {
     if is_plain || is_colon_safe && text.contains(':') {
         return text.to_owned();
     }
-    crate::text::escape_controls(&Value::from(text).to_string())
+    crate::escape_controls(&Value::from(text).to_string())
 }
 
 #[cfg(test)]

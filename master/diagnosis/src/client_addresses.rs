@@ -6,14 +6,14 @@ use skein_proto::v1::Service;
 
 use crate::{
     check::{CheckResult, CheckStatus::Warning},
-    service,
+    names::service_name,
 };
 
 /// Returns one warning for each cause.
 pub(super) fn check(services: &[Service]) -> Vec<CheckResult> {
     let mut by_cause = BTreeMap::<&str, Vec<&str>>::new();
     for one in services.iter().filter(|one| !one.client_address_warning.is_empty()) {
-        by_cause.entry(&one.client_address_warning).or_default().push(service::name(one));
+        by_cause.entry(&one.client_address_warning).or_default().push(service_name(one));
     }
     let warning = |(text, names): (&str, Vec<&str>)| {
         let (cause, remedy) = text.split_once(": ").unwrap_or((text, ""));

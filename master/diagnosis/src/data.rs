@@ -10,7 +10,7 @@ use crate::{
         CheckResult,
         CheckStatus::{self, Warning},
     },
-    node,
+    names::node_name,
 };
 
 pub(super) fn check(nodes: &[Node], services: &[Service]) -> Vec<CheckResult> {
@@ -22,7 +22,7 @@ pub(super) fn check(nodes: &[Node], services: &[Service]) -> Vec<CheckResult> {
         .map(|spec| (spec.name.as_str(), spec.stack()))
         .collect();
     let data: Vec<_> =
-        nodes.iter().flat_map(|one| one.data.iter().map(move |data| (node::name(one), data))).collect();
+        nodes.iter().flat_map(|one| one.data.iter().map(move |data| (node_name(one), data))).collect();
     [left_volumes(&data), split_paths(&data, &projects), copied_paths(&data, &specs)].concat()
 }
 

@@ -10,7 +10,7 @@ use crate::check::{
 const CHECK: &str = "entry-point";
 
 /// `hosts` resolve only to the node next to each.
-pub(super) fn check(status: Option<&GetEntryPointResponse>, hosts: &[(String, String)]) -> Vec<CheckResult> {
+pub(super) fn check(status: &GetEntryPointResponse, hosts: &[(String, String)]) -> Vec<CheckResult> {
     let single = hosts.iter().map(|(host, node)| {
         Warning.of(
             CHECK,
@@ -18,7 +18,7 @@ pub(super) fn check(status: Option<&GetEntryPointResponse>, hosts: &[(String, St
             "let it follow the nodes with skein cluster entry-point set; see docs/operate/entry-point.md",
         )
     });
-    status.and_then(provider).into_iter().chain(single).collect()
+    provider(status).into_iter().chain(single).collect()
 }
 
 fn provider(status: &GetEntryPointResponse) -> Option<CheckResult> {
