@@ -25,6 +25,7 @@ pub use crate::{
     error::{S3Error, SettingNames},
     listing::ListedObject,
     location::{S3Location, SCHEME},
+    transport::proxy_url,
 };
 
 pub const DEFAULT_REGION: &str = "us-east-1";

@@ -33,6 +33,18 @@ pub(crate) fn agent(server: &Url, environment: impl Fn(&str) -> Option<String>) 
     Ok(config.build().into())
 }
 
+/// The URL of the proxy for this server, which may contain a password. Other HTTP clients call this so that all
+/// requests of a process follow the same rules.
+///
+/// # Errors
+/// The variable that applies is not the URL of an HTTP proxy.
+pub fn proxy_url(
+    server: &Url,
+    environment: impl Fn(&str) -> Option<String>,
+) -> Result<Option<String>, String> {
+    Ok(proxy(server, environment)?.map(|proxy| proxy.uri().to_string()))
+}
+
 fn proxy(server: &Url, environment: impl Fn(&str) -> Option<String>) -> Result<Option<Proxy>, String> {
     let variable = |name: &str| {
         [name, &name.to_lowercase()].into_iter().filter_map(&environment).find(|value| !value.is_empty())

@@ -37,7 +37,7 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const MAX_CONCURRENT: usize = 16;
 const ACME_LIMITS: HttpLimits = HttpLimits { within: Duration::from_secs(30), body_bytes: 64 * 1024 };
-/// Normally long enough for an unresponsive node to be marked down. Agents of version 0.2 never confirm a host.
+/// Normally long enough for an unresponsive node to be marked down.
 const NODES_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
@@ -132,14 +132,15 @@ impl Environment for CertificateLoop {
     async fn is_reachable(&self, host: &str) -> bool {
         let Some(account) = self.state().acme().account.clone() else { return false };
         let token = format!("skein-check-{:016x}", rand::random::<u64>());
-        let call = |scheme| HttpCall::get(format!("{scheme}://{host}{CHALLENGE_PATH}{token}"));
+        // The host is one of this cluster's own, which a proxy may not reach. A failed check never blocks an order.
+        let call = |scheme| HttpCall::get(format!("{scheme}://{host}{CHALLENGE_PATH}{token}")).direct();
         let reply = match http_client::send(call("http")).await {
             // A CDN may enforce HTTPS, which authorities follow without verifying the certificate. The redirect's own
             // target is ignored, so that a foreign server cannot direct the leader's requests.
             Err(HttpError::Redirect { .. }) => http_client::send(call("https").unverified()).await,
             reply => reply,
         };
-        reply.is_ok_and(|reply| reply.body == format!("{token}.{}", account.thumbprint))
+        reply.is_ok_and(|body| body == format!("{token}.{}", account.thumbprint))
     }
 
     async fn change_dns(&self, action: DnsAction, name: &str, value: &str) -> Result<(), String> {

@@ -174,8 +174,9 @@ async fn query_source(
 
 async fn get(tunnel: Option<DuplexStream>, url: String) -> Result<bytes::Bytes, MetricSourceError> {
     let bounds = HttpLimits { within: WITHIN, body_bytes: BODY_BYTES };
-    let answer = send_over(tunnel, HttpCall::get(url).with_bounds(bounds)).await;
-    answer.map(|answer| answer.body).map_err(|error| MetricSourceError(error.to_string()))
+    // No proxy, as for gRPC sources: a deployer chooses the URL, and must not borrow the master's proxy account.
+    let answer = send_over(tunnel, HttpCall::get(url).with_bounds(bounds).direct()).await;
+    answer.map_err(|error| MetricSourceError(error.to_string()))
 }
 
 /// Converts a finite, non-negative number to thousandths.

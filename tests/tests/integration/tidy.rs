@@ -160,6 +160,8 @@ fn external_crates_are_used_only_in_allowed_paths() {
         ("croner", &["common/src/service/schedule"]),
         ("rusty_s3", &["common/s3/src"]),
         ("instant_acme", &["master/acme/src"]),
+        ("reqwest", &["master/src/http_client"]),
+        ("sd_notify", &["common/os/src/systemd"]),
         ("ureq", &["common/s3/src"]),
         ("jiff", &["common/src/service/schedule", "common/src/time", "agent/volumes/src"]),
         ("rustic_core", &["agent/volumes/src", "agent/volumes/tests"]),
