@@ -16,6 +16,7 @@ mod headers;
 mod host;
 mod http;
 mod http1;
+pub mod http_probe;
 mod port_key;
 mod port_listeners;
 mod request_body;

@@ -10,14 +10,11 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use futures_util::{StreamExt, stream};
 use rand::RngExt;
 use skein_common::service::{ActiveCheck, BalancePolicy};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-    time,
-};
+use tokio::{net::TcpStream, time};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    http_probe,
     service_port::ServicePort,
     transport::{
         instance_stream::{Destination, InstanceStream},
@@ -27,8 +24,6 @@ use crate::{
 
 /// Maximum number of concurrent checks per port.
 const AT_ONCE: usize = 32;
-/// `HTTP/1.1 200`
-const STATUS_LINE: usize = 12;
 
 /// Checks the endpoints of this port until `stop` is cancelled or the policy disables checks.
 pub(crate) async fn run(port: Arc<ServicePort>, stop: CancellationToken) {
@@ -75,20 +70,8 @@ async fn check_endpoint(
         return false;
     }
     let Some(path) = &check.path else { return true };
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: {host}\r\nuser-agent: skein-check\r\nconnection: close\r\n\r\n"
-    );
-    let mut line = [0; STATUS_LINE];
-    let asked = async {
-        let to = Destination::new(address, policy.upstream, || Some(host));
-        let mut stream = InstanceStream::open(stream, &to).await?;
-        stream.write_all(request.as_bytes()).await?;
-        stream.flush().await?;
-        stream.read_exact(&mut line).await
-    };
-    asked.await.is_ok() && is_healthy_status(&line)
-}
-
-fn is_healthy_status(line: &[u8; STATUS_LINE]) -> bool {
-    line.starts_with(b"HTTP/1.") && line[8] == b' ' && matches!(line[9], b'1'..=b'3')
+    let to = Destination::new(address, policy.upstream, || Some(host));
+    let Ok(stream) = InstanceStream::open(stream, &to).await else { return false };
+    let headers = [("host", host), ("user-agent", "skein-check")];
+    http_probe::get(stream, path, &headers).await.is_ok_and(|response| response.status < 400)
 }

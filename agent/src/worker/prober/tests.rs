@@ -138,8 +138,8 @@ async fn http_probe_result_depends_on_the_status_code() {
         }
         let asked = heard.recv().await.unwrap();
         assert!(asked.starts_with("GET /x?y=1 HTTP/1.1\r\n") && asked.ends_with("\r\n\r\n"), "{asked}");
-        assert!(asked.contains("host: shop\r\n") && asked.contains("X-Key: k\r\n"), "{asked}");
-        assert!(!asked.contains("Host:"), "the given one counts: {asked}");
+        assert!(asked.contains("Host: shop\r\n") && asked.contains("X-Key: k\r\n"), "{asked}");
+        assert_eq!(asked.matches("Host:").count(), 1, "the given one counts: {asked}");
     }
 }
 
