@@ -8,8 +8,8 @@ use skein_proto::{
     MAX_MESSAGE_BYTES,
     convert::duration_to_wire,
     v1::{
-        self, ApplyServiceResponse, Consistency, Event, GetStatusResponse, Instance, Node, Service,
-        ServiceSpec, access_service_client::AccessServiceClient, alert_service_client::AlertServiceClient,
+        self, Consistency, Event, GetStatusResponse, Instance, Node, Service, ServiceSpec,
+        access_service_client::AccessServiceClient, alert_service_client::AlertServiceClient,
         autoscale_service_client::AutoscaleServiceClient, backup_service_client::BackupServiceClient,
         balance_service_client::BalanceServiceClient, certificate_service_client::CertificateServiceClient,
         cluster_key_service_client::ClusterKeyServiceClient, cluster_service_client::ClusterServiceClient,
@@ -127,33 +127,6 @@ impl ApiClient {
     pub fn new(masters: FailoverClient, stale: bool) -> Self {
         let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
         Self { masters, consistency: consistency.into() }
-    }
-
-    pub async fn apply(
-        &self,
-        spec: ServiceSpec,
-        validate_only: bool,
-    ) -> Result<ApplyServiceResponse, Failure> {
-        let request = write_request!(ApplyServiceRequest { spec: Some(with_rules(spec)), validate_only });
-        call!(self, RetrySafety::Write, services.apply_service(request))
-    }
-
-    /// Returns what applying `specs` and removing services (by ID or name) would do to instances.
-    pub async fn plan(
-        &self,
-        specs: Vec<ServiceSpec>,
-        remove: Vec<String>,
-        plan_etag: &str,
-    ) -> Result<v1::PlanServicesResponse, Failure> {
-        let request = v1::PlanServicesRequest { specs, remove, plan_etag: plan_etag.to_owned() };
-        call!(self, RetrySafety::Read, services.plan_services(request))
-    }
-
-    /// Applies the spec if the service is still at `etag`; an empty `etag` applies it to any version.
-    pub async fn apply_at(&self, spec: ServiceSpec, etag: &str) -> Result<ApplyServiceResponse, Failure> {
-        let request =
-            write_request!(ApplyServiceRequest { spec: Some(with_rules(spec)), etag: etag.to_owned() });
-        call!(self, RetrySafety::Write, services.apply_service(request))
     }
 
     /// Replaces the spec, unless the service has changed since `etag`.

@@ -19,7 +19,6 @@ mod files;
 mod formation;
 mod host;
 mod images;
-mod legacy;
 mod masters;
 mod migrate;
 mod names;

@@ -45,13 +45,6 @@ pub struct AlertConfig {
     pub inhibit: Vec<InhibitionRule>,
 }
 
-impl AlertConfig {
-    #[must_use]
-    pub fn has_chat_receiver(&self) -> bool {
-        self.receivers.iter().any(|one| matches!(one.kind, ReceiverKind::Webhook { format: Some(_), .. }))
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertRule {

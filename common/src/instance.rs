@@ -142,13 +142,13 @@ pub struct ObservedState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listened: Option<Vec<u16>>,
     /// Whether the agent has seen the process outlast [`STARTUP_PERIOD`]. `None` = it does not watch for that, or the
-    /// agent or a master is older than version 0.6.
+    /// report was stored before version 0.6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stayed_up: Option<bool>,
     /// The container's named volumes, and the anonymous ones that it has written to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<ObservedVolume>,
-    /// `None` = it is not running, is not in a project, or its agent is older than version 0.6.
+    /// `None` = it is not running, is not in a project, or the report was stored before version 0.6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<ObservedProcess>,
     /// An attempt has listened on a port or passed a check. Reported only for `RestartPolicy::only_servers`.
@@ -197,12 +197,6 @@ pub enum InstanceCause {
 }
 
 impl InstanceCause {
-    /// Whether masters before version 0.6 cannot store it.
-    #[must_use]
-    pub const fn needs_sixth_level(self) -> bool {
-        matches!(self, Self::Stalled | Self::StoppedInDocker | Self::StartedInDocker | Self::Paused)
-    }
-
     #[must_use]
     pub const fn is_oom_kill(self) -> bool {
         matches!(self, Self::OutOfMemory | Self::NodeOutOfMemory)
@@ -308,7 +302,7 @@ pub struct Instance {
     pub modified_revision: Revision,
 }
 
-/// The start of [`ObservedState::message`] after an OOM kill. Masters before version 0.5 depend on these words.
+/// The start of [`ObservedState::message`] after an OOM kill. Stored reports are recognized by these words.
 pub const OUT_OF_MEMORY: &str = "out of memory";
 
 impl InstancePhase {

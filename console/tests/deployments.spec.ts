@@ -141,13 +141,3 @@ test('a deployment whose response is lost is committed once', async ({ page }) =
   await expect(region(page, 'Deployment 1')).toContainText('Succeeded');
   expect(await cluster.json('stack history once')).toHaveLength(1);
 });
-
-test('an unfinished upgrade refers to the CLI', async ({ page }) => {
-  const field = (number: number, value: string): string => String.fromCharCode(number * 8 + 2, value.length) + value;
-  const type = field(1, 'type.googleapis.com/google.rpc.PreconditionFailure');
-  const status = field(3, type + field(2, field(1, field(1, 'UPGRADE_INCOMPLETE'))));
-  const headers = { 'grpc-status': '9', 'grpc-status-details-bin': btoa(`\x08\x09${status}`) };
-  await page.route('**/DeployStack', (route) => route.fulfill({ contentType: 'application/grpc-web+proto', headers }));
-  await enter(page, 'later', { web: WEB });
-  await expect(page.getByRole('alert')).toContainText(/upgrade .* has to finish.*meantime.*skein stack deploy/);
-});

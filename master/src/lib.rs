@@ -16,7 +16,7 @@ pub mod grpc;
 pub mod http_client;
 pub mod images;
 pub mod leadership;
-mod legacy;
+
 pub mod listener;
 pub mod measurements;
 pub mod notify;

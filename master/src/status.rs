@@ -178,9 +178,7 @@ pub enum SessionError {
     Silent { silence: Duration },
     #[error("the agent is not reading its messages")]
     NotReading,
-    #[error(
-        "the message for this node is {bytes} bytes, but its agent accepts at most {limit} per message: upgrade the agent"
-    )]
+    #[error("the message for this node is {bytes} bytes, but its agent accepts at most {limit} per message")]
     Oversized { bytes: usize, limit: usize },
     #[error("no call is waiting for {what} on stream {id:?}")]
     UnknownStream { what: &'static str, id: String },

@@ -7,8 +7,7 @@ use std::{
     net::Ipv4Addr,
     os::{
         fd::{AsRawFd as _, OwnedFd},
-        linux::net::SocketAddrExt as _,
-        unix::net::{SocketAddr, UnixDatagram},
+        unix::net::UnixDatagram,
     },
     path::Path,
     process::{Child, Command},
@@ -114,17 +113,15 @@ impl Drop for AgentChildProcess {
 
 /// A mock of systemd.
 struct MockSystemd {
-    name: String,
     socket: UnixDatagram,
     stored: Vec<(String, OwnedFd)>,
 }
 
 impl MockSystemd {
-    fn start() -> Self {
-        let name = format!("skein-test-agent-{}", std::process::id());
-        let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    fn start(folder: &Path) -> Self {
+        let socket = UnixDatagram::bind(folder.join("notify")).unwrap();
         socket.set_read_timeout(Some(CALM)).unwrap();
-        Self { name, socket, stored: Vec::new() }
+        Self { socket, stored: Vec::new() }
     }
 
     /// Starts an agent and passes it the stored sockets, as file descriptors 3 and up.
@@ -148,7 +145,7 @@ impl MockSystemd {
             .arg(folder.join("secrets"))
             .arg("--docker-host")
             .arg(format!("unix://{}", folder.join("no-docker.sock").display()))
-            .env("NOTIFY_SOCKET", format!("@{}", self.name))
+            .env("NOTIFY_SOCKET", folder.join("notify"))
             .env("LISTEN_FDS", names.len().to_string())
             .env("LISTEN_FDNAMES", names.join(":"));
         AgentChildProcess(command.spawn().unwrap())
@@ -163,7 +160,7 @@ impl MockSystemd {
             let mut text = [IoSliceMut::new(&mut buffer)];
             let message = recvmsg(&self.socket, &mut text, &mut control, RecvFlags::CMSG_CLOEXEC).unwrap();
             let text = str::from_utf8(&buffer[..message.bytes]).unwrap();
-            is_ready |= text == "READY=1";
+            is_ready |= text == "READY=1\n";
             let name = text.lines().find_map(|line| line.strip_prefix("FDNAME=")).unwrap_or_default();
             for message in control.drain() {
                 let RecvAncillaryMessage::ScmRights(passed) = message else { continue };
@@ -185,7 +182,7 @@ async fn no_connection_is_refused_while_the_agent_restarts() {
     let (port, (instance, serving)) = (free_port(), instance().await);
     save_endpoints(&mut master, folder.path(), port, instance).await;
 
-    let (mut manager, done) = (MockSystemd::start(), CancellationToken::new());
+    let (mut manager, done) = (MockSystemd::start(folder.path()), CancellationToken::new());
     let mut agent = manager.start_agent(&master, folder.path());
     manager = spawn_blocking(|| manager.follow(THREADS)).await.unwrap();
     let visitors: Vec<_> = (0..4).map(|_| tokio::spawn(send_requests_until(port, done.clone()))).collect();

@@ -33,7 +33,7 @@ use super::BearerInterceptor;
 
 /// The `ErrorInfo.reason` of the refusal.
 pub const OLD_CLUSTER: &str = "OLD_CLUSTER";
-const OLDEST: FeatureLevel = FeatureLevel::SEVENTH;
+const OLDEST: FeatureLevel = FeatureLevel::FLOOR;
 /// What an admin needs to prepare the upgrade. A locked master does not report its version.
 const UNCHECKED: [&str; 4] = [
     "/skein.v1.BackupService/SaveBackup",

@@ -1,6 +1,6 @@
-//! Causes that exist only as text: in the reports of agents before version 0.5, and in stored records.
+//! Causes that exist only as text: in stored reports of agents before version 0.5, and in other records.
 //!
-//! Invariant: these strings are a stored format. Masters of earlier versions write and read them, so they never change.
+//! Invariant: these strings are a stored format. Data directories contain them, so they never change.
 
 use crate::{
     instance::{InstanceCause, InstanceTransition, OUT_OF_MEMORY, ObservedState},

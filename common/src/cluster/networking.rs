@@ -43,7 +43,7 @@ impl fmt::Display for NetworkMode {
 pub struct NetworkingConfig {
     /// The range of the services' virtual addresses.
     pub service_addresses: Option<Ipv4Network>,
-    /// In a command, `None` keeps the current mode, because clients of version 0.2 drop the field.
+    /// In a command, `None` keeps the current mode, because a client may not know the field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<NetworkMode>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -41,7 +41,7 @@ impl VolumeBackupConfig {
     /// What `skein backup enable` sets.
     pub const DEFAULT_SCHEDULE: &str = "@hourly";
     pub const DEFAULT_PAUSE_SECONDS: u32 = 5;
-    /// An update without a schedule keeps the current one, because clients before version 0.6 drop the field.
+    /// An update without a schedule keeps the current one, because a client may not know the field.
     pub const OFF: &str = "off";
     /// The location of the repository that the cluster's own nodes store.
     pub const IN_CLUSTER: &str = "cluster";

@@ -108,7 +108,7 @@ pub struct ReportedFacts {
     pub readiness: ReadinessCounter,
     pub restarts: ReportedRestarts,
     /// Whether the process has completed, rather than being stopped. A recovery cannot tell from its exit code. `None` =
-    /// the master or the agent is older than version 0.5.
+    /// it was stored before version 0.5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed: Option<bool>,
 }

@@ -59,9 +59,9 @@ pub struct InstanceLoad {
     pub instance: InstanceId,
     /// Requests in flight; in mode tcp, open connections.
     pub in_flight: u32,
-    /// Requests whose response has not started. Agents before version 0.6 report 0.
+    /// Requests whose response has not started.
     pub unanswered: u32,
-    /// WebSockets, and responses that have started but not finished. Agents before version 0.6 report 0.
+    /// WebSockets, and responses that have started but not finished.
     pub streams: u32,
     /// Set while the node sends no requests to the instance.
     pub out: Option<EjectionStatus>,

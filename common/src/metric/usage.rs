@@ -55,7 +55,7 @@ pub struct InstanceUsage {
     pub cpu_jump_millis: Option<u64>,
     /// Memory usage without inactive file cache (the working set of cAdvisor).
     pub memory_bytes: u64,
-    /// Memory usage without any file cache. Agents before version 0.5 do not report it.
+    /// Memory usage without any file cache.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreclaimable_bytes: Option<u64>,
     pub network_receive_rate: u64,

@@ -71,7 +71,7 @@ impl NodeNetwork {
     #[must_use]
     pub fn problem(&self) -> Option<&str> {
         match &self.status {
-            None => Some("its agent has not reported support for routed networks, which need version 0.3"),
+            None => Some("its agent has not reported support for routed networks"),
             Some(status) if !status.error.is_empty() => Some(&status.error),
             Some(_) if self.blocks.is_empty() => {
                 Some("no addresses are left: add a range to networking.instance_addresses")

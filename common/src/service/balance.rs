@@ -92,7 +92,7 @@ pub struct BalancePolicy {
     /// The published ports on which nodes listen only at 127.0.0.1.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loopback_ports: Vec<u16>,
-    /// Exceptions to `loopback_ports`. Versions before 0.5 ignore them, and thus keep the ports closed.
+    /// Exceptions to `loopback_ports`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub port_addresses: Vec<PortAddress>,
     /// Weights by the node of an instance. The first match applies, otherwise [`DEFAULT_WEIGHT`]. At most

@@ -114,16 +114,6 @@ impl ContainerSpec {
     pub fn is_in_project(&self) -> bool {
         self.options().project.is_some()
     }
-
-    #[must_use]
-    pub fn has_tmpfs_flags(&self) -> bool {
-        self.mounts.iter().any(|mount| !mount.options.tmpfs_flags.is_empty())
-    }
-
-    /// Leaves the mounts as version 0.4 read them.
-    pub fn clear_tmpfs_flags(&mut self) {
-        self.mounts.iter_mut().for_each(|mount| mount.options.tmpfs_flags.clear());
-    }
 }
 
 impl ServiceSpec {
@@ -132,18 +122,6 @@ impl ServiceSpec {
         let files = self.container.mounts.iter().filter_map(|mount| mount.options.files.as_ref());
         let images = self.pre_start.iter().map(|step| &step.image).chain([&self.container.image]);
         images.chain(files).map(String::as_str).filter(|reference| is_pushed(reference))
-    }
-
-    /// Whether it has a setting that masters and agents before version 0.4 would ignore.
-    #[must_use]
-    pub fn has_project_settings(&self) -> bool {
-        let mut mounts = self.container.mounts.iter().map(|mount| &mount.options);
-        self.container.options.is_some()
-            || !self.balance.loopback_ports.is_empty()
-            || !self.balance.ports.is_empty()
-            || self.balance.upstream.has_tls()
-            || self.routes.iter().any(|route| route.rules.rewrites_host())
-            || mounts.any(|options| options.files.is_some() || options.create)
     }
 }
 

@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::ServiceSpec;
-
 /// How long a new instance is monitored for failures (Swarm's default).
 pub const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
 /// A rollout without progress for this long has failed (Kubernetes' default).
@@ -112,25 +110,6 @@ impl UpdatePolicy {
     #[must_use]
     pub fn has_monitor_mark(&self) -> bool {
         self.monitor == DEFAULT_MONITOR
-    }
-}
-
-impl ServiceSpec {
-    /// Whether a user has chosen a value that masters before version 0.5 cannot distinguish from the default.
-    #[must_use]
-    pub fn has_explicit_defaults(&self) -> bool {
-        self.balance.timeouts.explicit_drain
-            || self.balance.timeouts.explicit_idle
-            || self.rollback.iter().chain([&self.update]).any(UpdatePolicy::has_monitor_mark)
-    }
-
-    /// Returns those values to the default, as these masters would.
-    pub fn clear_explicit_defaults(&mut self) {
-        self.balance.timeouts.explicit_drain = false;
-        self.balance.timeouts.explicit_idle = false;
-        for policy in self.rollback.iter_mut().chain([&mut self.update]) {
-            *policy = policy.with_recorded_monitor(policy.monitoring_period(), false);
-        }
     }
 }
 

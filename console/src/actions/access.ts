@@ -79,12 +79,7 @@ export const addUser: Action = {
       ),
       async apply(_, __, show) {
         await checkIsNew();
-        const stored = (await call(setUser, { user })).user;
-        // An older master ignores the restriction.
-        if (user.restricted && !stored?.restricted) {
-          await call(deleteUser, { name });
-          throw new ConnectError('restricted users', Code.Unimplemented);
-        }
+        await call(setUser, { user });
         show(await invite(name));
       },
     };

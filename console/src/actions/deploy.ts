@@ -85,11 +85,7 @@ export async function planDeployment(compose: Upload, prune: boolean): Promise<R
   }
 }
 
-export function describePlanError(error: unknown): string {
-  return preconditionOf(error) === 'UPGRADE_INCOMPLETE'
-    ? 'The upgrade of the masters has to finish before the console can deploy. In the meantime, use “skein compose up” for a project, or “skein stack deploy”.'
-    : messageOf(error);
-}
+
 
 /** After these, a write may still have been committed. */
 const INCONCLUSIVE = [Code.Unknown, Code.Unavailable, Code.DeadlineExceeded, Code.Canceled, Code.Internal];
@@ -99,7 +95,7 @@ export function describeApplyError(error: unknown): string {
     return 'The stack changed after the plan was made, so nothing was applied. Review the new plan.';
   return INCONCLUSIVE.includes(codeOf(error))
     ? `The deployment may have been applied, so check the stack's history: ${messageOf(error)}`
-    : `Nothing was applied: ${describePlanError(error)}`;
+    : `Nothing was applied: ${messageOf(error)}`;
 }
 
 async function planRollback(stack: string, to: bigint): Promise<Plan> {

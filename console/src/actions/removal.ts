@@ -1,12 +1,11 @@
-// Removes services and stacks. The masters finish the removal of a stack; before 0.5, each object needs a call.
+// Removes services and stacks. The masters finish the removal of a stack.
 import { Code, ConnectError } from '@connectrpc/connect';
 import { SecretService } from '$proto/access_pb';
 import { ConfigService } from '$proto/config_pb';
 import { type Service, ServiceService } from '$proto/service_pb';
 import { StackService } from '$proto/stack_pb';
 import { cluster } from '../api/cluster.svelte';
-import { preconditionOf } from '../api/errors';
-import { call, codeOf, delay, messageOf, newRequestId } from '../api/rpc.svelte';
+import { call, codeOf, delay } from '../api/rpc.svelte';
 import { count, skein } from '../model/format';
 import { STACK_LABEL, entrancesOf, isInProject, serviceName, stackOf, volumesOf } from '../model/objects';
 import { link, route } from '../shell/route.svelte';
@@ -29,44 +28,31 @@ function ignore(code: Code): (error: unknown) => undefined {
   };
 }
 
-interface StackFile {
-  name: string;
-  remove(): Promise<unknown>;
-}
-
 /** Only those that deployments have created. The cluster may have the only copy of the others. */
-async function filesOf(stack: string): Promise<StackFile[]> {
+async function filesOf(stack: string): Promise<string[]> {
   const files = [];
   let pageToken = '';
   do {
     const page = await call(ConfigService.method.listConfigs, { pageSize: 1000, pageToken });
     const deployed = page.configs.filter(({ spec }) => spec?.labels[DEPLOYED_LABEL]);
-    for (const { id, spec } of deployed.filter(({ spec }) => spec?.labels[STACK_LABEL] === stack))
-      files.push({
-        name: `config ${spec?.name}`,
-        remove: () => call(ConfigService.method.deleteConfig, { config: id, requestId: newRequestId() }),
-      });
+    for (const { spec } of deployed.filter(({ spec }) => spec?.labels[STACK_LABEL] === stack))
+      files.push(`config ${spec?.name}`);
     pageToken = page.nextPageToken;
   } while (pageToken);
   // A cluster without a key has no secrets.
   const listed = await call(SecretService.method.listSecrets, {}).catch(ignore(Code.FailedPrecondition));
   for (const { name } of listed?.secrets.filter((one) => one.deployed && one.labels[STACK_LABEL] === stack) ?? [])
-    files.push({ name: `secret ${name}`, remove: () => call(SecretService.method.deleteSecret, { name }) });
+    files.push(`secret ${name}`);
   return files;
 }
 
-/** Returns what was kept, or nothing if the masters are too old. */
+/** Returns what was kept. */
 async function removeAll(
   stack: string,
   requestId: string,
   progress: (text: string) => void,
-): Promise<string[] | undefined> {
-  try {
-    await call(StackService.method.removeStack, { stack, requestId });
-  } catch (error) {
-    if (codeOf(error) === Code.Unimplemented || preconditionOf(error) === 'UPGRADE_INCOMPLETE') return undefined;
-    throw error;
-  }
+): Promise<string[]> {
+  await call(StackService.method.removeStack, { stack, requestId });
   for (;;) {
     const { removal, pending } = await call(StackService.method.getStackProgress, { stack });
     if (!removal || removal.finished) return removal?.kept ?? [];
@@ -75,28 +61,7 @@ async function removeAll(
   }
 }
 
-async function removeEach(
-  services: Service[],
-  files: StackFile[],
-  progress: (text: string) => void,
-): Promise<string[]> {
-  const remove = ({ id }: Service): Promise<unknown> =>
-    call(deleteService, { service: id, requestId: newRequestId() }).catch(ignore(Code.NotFound));
-  // A service is rejected while another one still serves its port, so it is retried after the others.
-  const rejected: Service[] = [];
-  for (const service of services) await remove(service).catch(() => rejected.push(service));
-  for (const service of rejected) await remove(service);
-  for (const service of services) {
-    progress(`Waiting for ${serviceName(service)} to stop…`);
-    while (await call(getService, { service: service.id }).catch(ignore(Code.NotFound))) await delay(500);
-  }
-  const kept: string[] = [];
-  for (const { name, remove } of files)
-    await remove()
-      .catch(ignore(Code.NotFound))
-      .catch((error: unknown) => kept.push(`${name} was kept: ${messageOf(error)}`));
-  return kept;
-}
+
 
 async function plan(stack: string): Promise<Plan> {
   const [services, files] = [servicesOf(stack), await filesOf(stack)];
@@ -106,14 +71,14 @@ async function plan(stack: string): Promise<Plan> {
     summary: `Removes ${count(services.length, 'service')} and the stack's history, so it cannot be rolled back.`,
     warnings: lostEntrances(services),
     details: [
-      ...[...services.map(serviceName), ...files.map(({ name }) => name)].map((name) => `${name} is removed`),
+      ...[...services.map(serviceName), ...files].map((name) => `${name} is removed`),
       ...[...new Set(services.flatMap(volumesOf))].map((name) => `volume ${name} is kept`),
     ],
     command: services.some(isInProject) ? skein('compose', '-p', stack, 'down') : skein('stack', 'rm', stack),
     confirm: stack,
     async apply(requestId, progress, show) {
       if (!servicesOf(stack).every(isPlanned)) throw new ConnectError(`stack ${stack} has changed`, Code.Aborted);
-      const kept = (await removeAll(stack, requestId, progress)) ?? (await removeEach(services, files, progress));
+      const kept = await removeAll(stack, requestId, progress);
       if (kept.length > 0) show({ text: kept.join('\n') });
       if (route.screen === 'stacks' && route.id === stack) location.hash = link('');
     },

@@ -20,8 +20,7 @@ export function queryCauses(scope: () => { subject?: string; stack?: string } | 
   const found = $derived(
     sortedBy(
       pages
-        // Older masters ignore the filter.
-        .flatMap(({ data }, index) => data?.events.filter(({ reason }) => REASON_GROUPS[index]?.includes(reason)) ?? [])
+        .flatMap(({ data }) => data?.events ?? [])
         .flatMap((event) => {
           const cause = causeOf(event);
           return cause ? [{ at: millis(event.at), cause, event }] : [];

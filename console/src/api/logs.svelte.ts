@@ -97,7 +97,7 @@ export class LogReader {
       for await (const entry of stream(InstanceService.method.streamLogs, { ...request, source, pattern }, signal)) {
         if (signal.aborted) break;
         if (isFirst) {
-          // Searches, and masters before version 0.5, send no progress.
+          // Searches send no progress.
           if (!entry.progress) this.#revision = 0n;
           if (!this.#revision) this.#counted.clear();
           this.#cursors.clear();

@@ -37,7 +37,7 @@ export function may(method: DescMethod, stack?: string): boolean {
   if (!session.caller) return false;
   const { user } = session.caller;
   if (!user) return true;
-  if (user.restricted && ['OperationService', 'PoolService'].includes(method.parent.name)) return false;
+  if (user.restricted && method.parent.name === 'PoolService') return false;
   const required = REQUIRED_ROLE[getOption(method, access)] ?? Infinity;
   if (user.role < required) return false;
   if (user.role !== Role.DEPLOYER || required !== Role.DEPLOYER || stack === undefined) return true;

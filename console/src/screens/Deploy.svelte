@@ -4,7 +4,6 @@
     type Review,
     type StackPlan,
     describeApplyError,
-    describePlanError,
     planDeployment,
   } from '../actions/deploy';
   import { cluster } from '../api/cluster.svelte';
@@ -43,7 +42,7 @@
           const next = isEmpty ? undefined : await planDeployment(upload, prune);
           if (!superseded) [review, error, planning] = [next, '', false];
         } catch (cause) {
-          if (!superseded) [review, error, planning] = [undefined, describePlanError(cause), false];
+          if (!superseded) [review, error, planning] = [undefined, messageOf(cause), false];
         }
       },
       isEmpty ? 0 : 500,

@@ -1,4 +1,4 @@
-<!-- @component The progress or result of a node's restore or drain. -->
+<!-- @component The progress or result of a node's restore, drain or retirement. -->
 <script lang="ts">
   import { type Operation, OperationState, type OperationStep } from '$proto/operation_pb';
   import { bytes, millis, moment, words } from '../model/format';
@@ -7,6 +7,7 @@
 
   const { operation }: { operation: Operation } = $props();
 
+  const TITLES: Partial<Record<string, string>> = { 'restore-node': 'Restore', 'retire-node': 'Retirement' };
   const TONES: Partial<Record<OperationState, Tone>> = {
     [OperationState.RUNNING]: 'busy',
     [OperationState.SUCCEEDED]: 'good',
@@ -19,7 +20,7 @@
 </script>
 
 <Table
-  title="{operation.kind === 'restore-node' ? 'Restore' : 'Drain'} of {moment(millis(operation.createdAt))}"
+  title="{TITLES[operation.kind] ?? 'Drain'} of {moment(millis(operation.createdAt))}"
   rows={operation.steps}
   columns={[
     { title: 'Step', cell: (row) => row.target },

@@ -448,7 +448,7 @@ mod tests {
             skein_master_metrics::alerting::receivers_of(config, &warning.into()),
             ["alertmanager", "team"]
         );
-        let printed = skein_output::yaml::render(&print(config));
+        let printed = skein_text::yaml::render(&print(config));
         assert_eq!(AlertFile::read("printed", &printed).unwrap().config, *config, "{printed}");
     }
 
@@ -458,7 +458,7 @@ mod tests {
         let config = AlertFile::read("f", &EXAMPLE.replace(file, "password_secret: mail")).unwrap().config;
         let has_secret = |kind: &ReceiverKind| matches!(kind, ReceiverKind::Email(email) if email.password_secret == "mail");
         assert!(config.receivers.iter().any(|receiver| has_secret(&receiver.kind)));
-        let printed = skein_output::yaml::render(&print(&config));
+        let printed = skein_text::yaml::render(&print(&config));
         assert_eq!(AlertFile::read("printed", &printed).unwrap().config, config, "{printed}");
         let both = EXAMPLE.replace(file, &format!("{file}\n      password_secret: mail"));
         let found = AlertFile::read("f", &both).map(|file| file.config).unwrap_err();

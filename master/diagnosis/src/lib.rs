@@ -108,7 +108,7 @@ fn cluster(facts: &ClusterFacts, now: Timestamp) -> Vec<CheckResult> {
     } else {
         Warning.when(!down.is_empty()).of("nodes", summary, "")
     }];
-    results.extend(down.into_iter().map(down_node));
+    results.extend(down.into_iter().map(|node| down_node(node, facts.conditions.as_ref())));
     if let Some(listed) = &facts.volumes {
         results.extend(volumes::split_warnings(&listed.volumes));
         results.extend(volumes::backup_summary(listed, now));
@@ -132,8 +132,13 @@ fn cluster(facts: &ClusterFacts, now: Timestamp) -> Vec<CheckResult> {
     results
 }
 
-fn down_node(node: &Node) -> CheckResult {
+fn down_node(node: &Node, report: Option<&ListNodeConditionsResponse>) -> CheckResult {
     let name = node_name(node);
+    // Its machine and its containers are running, so it must not be restored elsewhere.
+    let mut conditions = report.iter().flat_map(|report| &report.conditions);
+    if let Some(old) = conditions.find(|one| one.node_id == node.id && one.r#type == "AgentTooOld") {
+        return Failed.of("nodes", format!("{name}: {}", old.message), &old.remedy);
+    }
     let remedy = format!(
         "check that Docker and skein-agent are running on {name}, and read the agent's log; if the machine is \
          gone, run skein volume restore --node {name}, then skein node rm {name}"
@@ -201,5 +206,16 @@ mod tests {
         let route = AlertRoute { receiver: "team".to_owned(), ..Default::default() };
         config.route = Some(AlertRoute { routes: vec![route], ..Default::default() });
         assert_eq!(alert_receivers(&config).status, CheckStatus::Ok);
+    }
+
+    #[test]
+    fn a_node_with_an_old_agent_is_to_be_upgraded_and_not_restored() {
+        let old = skein_proto::v1::NodeCondition {
+            r#type: "AgentTooOld".to_owned(),
+            remedy: "upgrade Skein on the node".to_owned(),
+            ..Default::default()
+        };
+        let report = ListNodeConditionsResponse { conditions: vec![old], ..Default::default() };
+        assert_eq!(down_node(&Node::default(), Some(&report)).remedy, "upgrade Skein on the node");
     }
 }

@@ -61,7 +61,7 @@ pub struct StorageReport {
     pub compose_volumes: BTreeMap<String, String>,
 }
 
-/// The reports of the nodes that responded, by source. An agent before version 0.5 responds without any.
+/// The reports of the nodes that responded, by source.
 pub type StorageSurvey = BTreeMap<NodeId, BTreeMap<String, StorageReport>>;
 
 /// A mount of one replica, without placeholders in its source.
@@ -362,13 +362,7 @@ impl<'a> StorageAdmission<'a> {
             let ignored = changed_mounts::ignored_options(self.before, &spec, self.intent, survey);
             admitted.warnings.extend(ignored.into_iter().map(|text| (spec.name.clone(), text)));
         }
-        if let Some(((node, _), one)) = survey.iter().find(|(_, reports)| reports.is_empty()).zip(all.first())
-        {
-            let node = self.after.node_name(*node);
-            let text =
-                format!("{node} was not checked for existing data and its writers: upgrade its agent to 0.5");
-            admitted.warnings.push((one.service.spec.name.clone(), text));
-        }
+
         Ok(admitted)
     }
 

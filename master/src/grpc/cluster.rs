@@ -28,7 +28,6 @@ use super::{
 use crate::{
     blocking,
     current_call::{self, forwarded_request},
-    legacy,
     status::CallError,
 };
 
@@ -157,7 +156,7 @@ impl ClusterService for Api {
         let replaces_all = request.update_mask.as_ref().is_none_or(|mask| mask.paths.is_empty());
         if let Some(config) = request.config.as_mut().filter(|_| replaces_all) {
             let state = self.linearizable_state().await?;
-            legacy::keep_omitted_sections(config, &state);
+            keep_omitted_sections(config, &state);
         }
         let (change, expected, write) = decode::update_cluster_config(request).map_err(CallError::from)?;
         let written = self.change_settings(change, expected, &write).await?;
@@ -267,4 +266,16 @@ fn check_name(name: &str) -> Result<(), Violations> {
         found.add("name", "a master name is required");
     }
     found.into_result(())
+}
+
+/// Completes a configuration that replaces the current one.
+fn keep_omitted_sections(config: &mut v1::ClusterConfig, state: &ClusterState) {
+    let current = v1::ClusterConfig::from(state.settings().config.as_ref());
+    // A client whose protos lack these sections drops them, which would silently stop all renewals.
+    config.api = config.api.take().or(current.api);
+    config.acme = config.acme.take().or(current.acme);
+    config.console = config.console.take().or(current.console);
+    // Nor may it lift the cost limit.
+    config.pools = config.pools.take().or(current.pools);
+    config.entry_point = config.entry_point.take().or(current.entry_point);
 }

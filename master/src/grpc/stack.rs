@@ -19,7 +19,6 @@ use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::authorize_read, command::ObjectKind,
     workloads::deployments::Deployment,
 };
-use skein_output::service::StackSummary;
 use skein_proto::v1::{self, stack_service_server::StackService};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response};
@@ -60,9 +59,9 @@ impl StackService for Api {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
         let summarize = move || {
             let services = Vec::from_iter(state.services().map(|one| response::view::service(&state, one)));
-            StackSummary::of(&services)
+            v1::StackSummary::of(&services)
         };
-        let stacks = blocking::run(summarize).await.into_iter().map(Into::into).collect();
+        let stacks = blocking::run(summarize).await;
         Ok(Response::new(v1::ListStacksResponse { stacks }))
     }
 

@@ -77,7 +77,7 @@ impl KeyRing {
         self.accepted().map(|held| held.masters.client.clone()).collect()
     }
 
-    /// The key for a master that requests this server name. Earlier versions request a different name.
+    /// The key for a master that requests this server name.
     #[must_use]
     pub fn for_name(&self, name: Option<&str>) -> &HeldKey {
         let named = self.next.iter().find(|held| name == Some(masters_name(held.key.pin()).as_str()));

@@ -53,8 +53,8 @@ use self::{
     workloads::{autoscale, completions, generation, history, rollout, service, sizing},
 };
 use crate::{
-    capability::Capability,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
+    replay_rules::ReplayRule,
     state::{AppliedCommand, ClusterSettings, ClusterState, Service, StateChange},
     storage::volume_tasks::VolumeUpdate,
 };
@@ -188,7 +188,7 @@ impl ApplyContext<'_> {
         }
         let moved =
             self.state.service(service.id).filter(|before| before.spec.stack() != service.spec.stack());
-        if let Some(before) = moved.filter(|_| self.state.supports(Capability::EventDetails)).cloned() {
+        if let Some(before) = moved.filter(|_| self.state.follows(ReplayRule::EventDetails)).cloned() {
             for (one, direction) in [(&*before, "to"), (&service, "from")] {
                 let message = format!("service {} moved {direction} another stack", one.spec.name);
                 self.service_event(EventSeverity::Info, EventReason::ServiceStackChanged, one, message);
@@ -201,7 +201,7 @@ impl ApplyContext<'_> {
         access::owners::record(self.state, &service);
         images::forget_superseded_pulls(self.state, &service);
         let mounts = self.state.service(service.id).map(|before| &before.spec.container.mounts);
-        if self.state.supports(Capability::VolumeIdentity)
+        if self.state.follows(ReplayRule::VolumeIdentity)
             && service.spec.has_local_volumes()
             && service.purpose.is_none()
             && mounts != Some(&service.spec.container.mounts)
@@ -322,18 +322,14 @@ impl ApplyContext<'_> {
         message: String,
     ) {
         let instance = match &subject {
-            EventSubject::Instance { id, .. } if self.state.supports(Capability::EventDetails) => {
+            EventSubject::Instance { id, .. } if self.state.follows(ReplayRule::EventDetails) => {
                 self.state.instance(*id)
             }
             _ => None,
         };
         let event = Arc::new(Event {
             cause: instance.map(|one| one.observed.known_cause()).filter(|one| *one != InstanceCause::Other),
-            stack: if self.state.supports(Capability::StackEvents) {
-                stack.to_owned()
-            } else {
-                String::new()
-            },
+            stack: if self.state.follows(ReplayRule::StackEvents) { stack.to_owned() } else { String::new() },
             sequence: self.state.last_event.saturating_add(1),
             revision: self.state.revision,
             at: self.state.time,

@@ -55,7 +55,7 @@ use crate::{
 };
 
 pub use self::{
-    compatibility::{level_of_spec, required_level},
+    compatibility::required_level,
     network::NetworkCommand,
     precondition::Precondition,
     recovery::{AdoptedInstance, RecoveryCommand, UNKNOWN_VERSION},

@@ -2,7 +2,7 @@
 //!
 //! Invariant: level numbers are persisted, so their meaning never changes.
 //!
-//! See `capability` for what each level enables, `command::compatibility` for the level that each command requires,
+//! See `replay_rules` for what the levels below the floor changed, `command::compatibility` for the level that each command requires,
 //! and `skein-master` for when the level is raised.
 
 use std::fmt;

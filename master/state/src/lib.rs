@@ -11,7 +11,7 @@ pub mod alerts;
 mod apply;
 pub mod assignment_sync;
 pub mod authorization;
-pub mod capability;
+
 pub mod certificates;
 pub mod command;
 pub mod drain;
@@ -27,6 +27,7 @@ pub mod maintenance;
 pub mod networks;
 pub mod owners;
 pub mod recovery;
+mod replay_rules;
 #[cfg(test)]
 mod replay_tests;
 pub mod rollout_readiness;
@@ -41,7 +42,7 @@ pub mod visibility;
 pub mod workloads;
 
 pub use apply::{MAX_EVENTS, progress};
-pub use capability::{AgentCapabilities, AgentCapability, Capability};
+
 pub use command::{Command, CommandKind, CommandOutcome, Rejection};
 pub use feature_level::FeatureLevel;
 pub use state::{AppliedCommand, ClusterState, StateChange};

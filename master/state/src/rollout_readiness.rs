@@ -16,7 +16,7 @@ use skein_common::{
 
 use crate::{
     ClusterState,
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{Service, completions::may_be_one_shot},
 };
 
@@ -36,7 +36,7 @@ pub fn policy(service: &Service) -> &UpdatePolicy {
 pub fn readiness_counts_after(state: &ClusterState, service: &Service) -> Option<Revision> {
     let spec = &service.spec;
     // Below this level, an explicit `monitor` can look like the default.
-    let is_default = state.supports(Capability::EarlyReadiness) && policy(service).has_default_monitor();
+    let is_default = state.follows(ReplayRule::EarlyReadiness) && policy(service).has_default_monitor();
     // A replica with data may listen, and pass its check, long before it has rejoined its peers.
     if !is_default || spec.has_local_volumes() {
         return None;
@@ -52,7 +52,7 @@ pub fn readiness_counts_after(state: &ClusterState, service: &Service) -> Option
 /// Whether a command may already have reported the rollout as ready, because only its default monitoring remains. A
 /// later change must not treat that generation as failed, or a rollback would skip it.
 pub(crate) fn is_only_monitored(state: &ClusterState, service: &Service) -> bool {
-    let (spec, is_supported) = (&service.spec, state.supports(Capability::EarlyReadiness));
+    let (spec, is_supported) = (&service.spec, state.follows(ReplayRule::EarlyReadiness));
     let Some(rollout) = service.rollout.as_ref().filter(|one| one.phase == RolloutPhase::Running) else {
         return false;
     };
@@ -84,7 +84,7 @@ pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
     let mut new = state
         .instances_of(service.id)
         .filter(|one| one.desired == DesiredState::Run && !one.lost && state.is_current(one));
-    state.supports(Capability::RolloutContinuity)
+    state.follows(ReplayRule::RolloutContinuity)
         && has_failed
         && service.spec.is_in_project()
         && service.pending_steps().is_none()

@@ -91,7 +91,7 @@ pub struct ClusterState {
     pub(crate) revision: Revision,
     /// The latest time in an applied command. Only a reset decreases it.
     pub(crate) time: Timestamp,
-    /// Empty without `Capability::ClockReset`.
+    /// Empty without `ReplayRule::ClockReset`.
     pub(crate) time_gaps: Vec<time_reset::TimeGap>,
     /// The first and last due time that each schedule had already handled when cluster time was reset.
     pub(crate) early_runs: OrdMap<ServiceId, (Timestamp, Timestamp)>,
@@ -100,7 +100,7 @@ pub struct ClusterState {
     pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
     /// The current specs of services, and those that instances still run.
     pub(crate) specs: OrdMap<(ServiceId, Generation), Arc<ServiceSpec>>,
-    /// The history of each stack, oldest first. Empty without `Capability::Deployments`, like `handovers`.
+    /// The history of each stack, oldest first. Empty without `ReplayRule::Deployments`, like `handovers`.
     pub(crate) deployments: OrdMap<String, Vec<Arc<Deployment>>>,
     pub(crate) handovers: OrdMap<Frontend, Handover>,
     /// By stack.
@@ -124,12 +124,12 @@ pub struct ClusterState {
     pub(crate) settings: Arc<ClusterSettings>,
     pub(crate) volumes: volumes::VolumeStore,
     pub(crate) volume_tasks: VolumeTasks,
-    /// The result of the last pull, by stack and tagged name. Empty without `Capability::ImageRetention`.
+    /// The result of the last pull, by stack and tagged name. Empty without `ReplayRule::ImageRetention`.
     pub(crate) pulled_images: OrdMap<(String, String), String>,
     /// The past demand of services. It is also recorded for services without an autoscaling policy, because one may be
     /// added later.
     pub(crate) demand: OrdMap<(ServiceId, AutoscaleMetric), Arc<DemandHistory>>,
-    /// Empty without `Capability::Sizing`, like `pressures`.
+    /// Empty without `ReplayRule::Sizing`, like `pressures`.
     pub(crate) sizes: OrdMap<ServiceId, Arc<ServiceSizing>>,
     pub(crate) pressures: OrdMap<NodeId, NodePressure>,
     /// The last revision that the agent of each node with data is known to have on its disk.
@@ -138,7 +138,7 @@ pub struct ClusterState {
     pub(crate) acme: AcmeState,
     pub(crate) alerts: Arc<AlertingState>,
     pub(crate) access: Arc<AccessState>,
-    /// Owners that outlive objects, or that an operator has set. Empty without `Capability::NameOwners`.
+    /// Owners that outlive objects, or that an operator has set. Empty without `ReplayRule::NameOwners`.
     pub(crate) retained_owners: OwnerTable,
     /// All masters support it.
     pub(crate) level: FeatureLevel,

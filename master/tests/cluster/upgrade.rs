@@ -6,7 +6,8 @@ use skein_master::server::{Master, MasterConfig, MasterHandle, joining::KeySourc
 use skein_master_consensus::store::{FatalHandler, MasterVersion};
 use skein_master_state::FeatureLevel;
 use skein_proto::v1::{
-    self, cluster_service_client::ClusterServiceClient, secret_service_client::SecretServiceClient,
+    self, cluster_service_client::ClusterServiceClient, operation_service_client::OperationServiceClient,
+    secret_service_client::SecretServiceClient,
 };
 use skein_security::ClusterKey;
 use tonic::{
@@ -58,7 +59,8 @@ async fn set_secret(channel: Channel) -> Result<(), Status> {
 }
 
 async fn use_new_feature(channel: Channel) -> Result<(), Status> {
-    set_secret(channel).await
+    let request = v1::RetireNodeRequest { node: "missing".to_owned(), ..Default::default() };
+    OperationServiceClient::new(channel).retire_node(request).await.map(drop)
 }
 
 fn check_refusal(refused: &Status) {
@@ -103,7 +105,8 @@ async fn new_features_require_all_masters_to_be_upgraded() {
     masters.push(Master::start(upgraded).await.unwrap());
     eventually(async || (status().await.level == 8).then_some(())).await;
     assert_eq!(status().await.upgrade_waits_for, "");
-    assert!(!use_new_feature(root(folder, 1)).await.is_err_and(|refused| is_final(&refused)));
+    let is_served = |refused: &Status| refused.code() == Code::NotFound;
+    eventually(async || use_new_feature(root(folder, 1)).await.err().filter(is_served)).await;
     for master in masters {
         master.halt().await;
     }

@@ -349,7 +349,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
 
 impl From<&ContainerSpec> for v1::ContainerSpec {
     fn from(container: &ContainerSpec) -> Self {
-        // An inherited test has its own field, because agents of version 0.2 reject a `healthcheck` without a test.
+        // An inherited test has its own field, because a `healthcheck` without a test is invalid.
         let check = container.healthcheck.as_deref().map(v1::Healthcheck::from);
         Self {
             pull_policy: v1::PullPolicy::from(container.pull).into(),

@@ -1,20 +1,16 @@
 //! Tests of balancer restarts under a service manager that keeps the sockets open.
 
 use std::{
-    io::{IoSliceMut, Write as _},
-    mem::MaybeUninit,
+    io::{self, Write as _},
     net::{Ipv4Addr, TcpStream as StdTcpStream},
-    os::{
-        fd::OwnedFd,
-        linux::net::SocketAddrExt as _,
-        unix::net::{SocketAddr as UnixAddress, UnixDatagram},
-    },
+    os::fd::{BorrowedFd, OwnedFd},
+    sync::Arc,
     time::Duration,
 };
 
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use parking_lot::Mutex;
 use skein_common::service::BalancePolicy;
-use skein_os::systemd::ServiceManager;
+use skein_os::systemd::{DescriptorStore, ServiceManager};
 use socket2::Socket;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -34,54 +30,36 @@ use crate::{ProxyConfig, host::socket_store::SocketStore};
 const SOON: Duration = Duration::from_secs(20);
 
 /// Stands in for systemd, and keeps the sockets that the balancer stores.
+#[derive(Debug, Clone, Default)]
 struct FakeSystemd {
-    name: String,
-    socket: UnixDatagram,
-    stored: Vec<(String, OwnedFd)>,
+    stored: Arc<Mutex<Vec<(String, OwnedFd)>>>,
+}
+
+impl DescriptorStore for FakeSystemd {
+    fn store(&self, name: &str, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+        let duplicates = sockets.iter().map(|socket| (name.to_owned(), socket.try_clone_to_owned().unwrap()));
+        self.stored.lock().extend(duplicates);
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.stored.lock().retain(|(known, _)| known != name);
+        Ok(())
+    }
 }
 
 impl FakeSystemd {
-    async fn start() -> Self {
-        // Unique on this machine while the test runs.
-        let name = format!("skein-test-restart-{}-{}", std::process::id(), free_port().await);
-        let socket = UnixDatagram::bind_addr(&UnixAddress::from_abstract_name(&name).unwrap()).unwrap();
-        socket.set_nonblocking(true).unwrap();
-        Self { name, socket, stored: Vec::new() }
-    }
-
-    /// Processes the messages received so far.
-    fn follow(&mut self) {
-        let (mut buffer, mut space) = ([0; 256], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(16))]);
-        loop {
-            let mut control = RecvAncillaryBuffer::new(&mut space);
-            let mut text = [IoSliceMut::new(&mut buffer)];
-            let Ok(message) = recvmsg(&self.socket, &mut text, &mut control, RecvFlags::CMSG_CLOEXEC) else {
-                return;
-            };
-            let text = String::from_utf8(buffer[..message.bytes].to_vec()).unwrap();
-            let name = text.lines().find_map(|line| line.strip_prefix("FDNAME=")).unwrap();
-            if text.starts_with("FDSTOREREMOVE=1\n") {
-                self.stored.retain(|(known, _)| known != name);
-            }
-            for message in control.drain() {
-                let RecvAncillaryMessage::ScmRights(sockets) = message else { continue };
-                self.stored.extend(sockets.map(|socket| (name.to_owned(), socket)));
-            }
-        }
-    }
-
     /// The names of all sockets that are kept.
-    fn names(&mut self) -> Vec<String> {
-        self.follow();
-        self.stored.iter().map(|(name, _)| name.clone()).collect()
+    fn names(&self) -> Vec<String> {
+        self.stored.lock().iter().map(|(name, _)| name.clone()).collect()
     }
 
     /// Starts another process, as far as its sockets are concerned.
-    fn sockets(&mut self) -> SocketStore {
-        self.follow();
-        let passed = self.stored.iter();
-        let passed = passed.map(|(name, socket)| (name.clone(), Socket::from(socket.try_clone().unwrap())));
-        SocketStore::new(ServiceManager::at(format!("@{}", self.name)), passed.collect())
+    fn sockets(&self) -> SocketStore {
+        let duplicate =
+            |(name, socket): &(String, OwnedFd)| (name.clone(), Socket::from(socket.try_clone().unwrap()));
+        let passed = self.stored.lock().iter().map(duplicate).collect();
+        SocketStore::new(ServiceManager(Arc::new(self.clone())), passed)
     }
 }
 
@@ -101,16 +79,15 @@ async fn visit(port: u16, done: CancellationToken) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_connection_is_refused_while_the_balancer_restarts() {
-    let (one, mut manager, port) =
-        (TestEndpoint::start(1).await, FakeSystemd::start().await, free_port().await);
-    let start = async |manager: &mut FakeSystemd, count| {
+    let (one, manager, port) = (TestEndpoint::start(1).await, FakeSystemd::default(), free_port().await);
+    let start = async |manager: &FakeSystemd, count| {
         let sockets = manager.sockets();
         TestBalancer::begin_at(port, threads(count), http(), &[&one], |balancer| {
             balancer.with_sockets(sockets)
         })
         .await
     };
-    let mut rig = start(&mut manager, 2).await;
+    let mut rig = start(&manager, 2).await;
     let done = CancellationToken::new();
     let visitors: Vec<_> = (0..4).map(|_| tokio::spawn(visit(port, done.clone()))).collect();
     // The kernel still distributes connections among the sockets of all earlier threads.
@@ -119,7 +96,7 @@ async fn no_connection_is_refused_while_the_balancer_restarts() {
         let mut waiting = StdTcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
         waiting.write_all(b"GET /who HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n").unwrap();
         waiting.set_nonblocking(true).unwrap();
-        rig = start(&mut manager, count).await;
+        rig = start(&manager, count).await;
         let (mut waiting, mut answer) = (TcpStream::from_std(waiting).unwrap(), String::new());
         timeout(SOON, waiting.read_to_string(&mut answer)).await.unwrap().unwrap();
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
@@ -134,8 +111,7 @@ async fn no_connection_is_refused_while_the_balancer_restarts() {
 
 #[tokio::test]
 async fn a_port_that_is_not_published_any_more_is_closed() {
-    let (one, mut manager, port) =
-        (TestEndpoint::start(1).await, FakeSystemd::start().await, free_port().await);
+    let (one, manager, port) = (TestEndpoint::start(1).await, FakeSystemd::default(), free_port().await);
     for is_restarted in [false, true] {
         let sockets = manager.sockets();
         let with = |balancer: crate::Balancer| balancer.with_sockets(sockets);
@@ -153,13 +129,13 @@ async fn a_port_that_is_not_published_any_more_is_closed() {
         assert_eq!(manager.names(), vec![format!("balancer-tcp-127.0.0.1_{}", rig.port); 2]);
         assert!(StdTcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err(), "nothing listens");
         rig.stop().await;
-        manager.stored.clear();
+        manager.stored.lock().clear();
     }
 }
 
 #[tokio::test]
 async fn datagrams_are_queued_during_a_balancer_restart() {
-    let ((one, serving), mut manager) = (echo(1).await, FakeSystemd::start().await);
+    let ((one, serving), manager) = (echo(1).await, FakeSystemd::default());
     let sockets = manager.sockets();
     let with = |balancer: crate::Balancer| balancer.with_sockets(sockets);
     let mut rig = TestBalancer::begin_idle(free_port().await, threads(2), http(), with);
@@ -210,7 +186,7 @@ async fn shutdown_finishes_open_requests_and_closes_connections() {
     assert!(answer.ends_with("\r\n\r\nread") && answer.contains("connection: close\r\n"), "{answer}");
 }
 
-async fn start_tcp(manager: &mut FakeSystemd, port: u16, endpoints: &[&TestEndpoint]) -> TestBalancer {
+async fn start_tcp(manager: &FakeSystemd, port: u16, endpoints: &[&TestEndpoint]) -> TestBalancer {
     let sockets = manager.sockets();
     let with = |balancer: crate::Balancer| balancer.with_sockets(sockets);
     TestBalancer::begin_at(port, threads(2), BalancePolicy::default(), endpoints, with).await
@@ -218,10 +194,10 @@ async fn start_tcp(manager: &mut FakeSystemd, port: u16, endpoints: &[&TestEndpo
 
 #[tokio::test]
 async fn a_stalled_and_half_closed_session_loses_no_byte_and_still_drains() {
-    let (mut manager, port) = (FakeSystemd::start().await, free_port().await);
+    let (manager, port) = (FakeSystemd::default(), free_port().await);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let one = TestEndpoint::at(1, listener.local_addr().unwrap());
-    let rig = start_tcp(&mut manager, port, &[&one]).await;
+    let rig = start_tcp(&manager, port, &[&one]).await;
     let mut client = rig.connect().await;
     client.shutdown().await.unwrap();
     let mut server = listener.accept().await.unwrap().0;
@@ -236,8 +212,8 @@ async fn a_stalled_and_half_closed_session_loses_no_byte_and_still_drains() {
         rig.stop().await;
         // This process exits before it knows any service.
         drop(manager.sockets());
-        start_tcp(&mut manager, port, &[&one]).await.stop().await;
-        let rig = start_tcp(&mut manager, port, &[]).await;
+        start_tcp(&manager, port, &[&one]).await.stop().await;
+        let rig = start_tcp(&manager, port, &[]).await;
         assert_eq!(rig.handle.applied().busy, [one.instance]);
         client.read_to_end(&mut received).await.unwrap();
         assert!(received == sent, "{} of {} bytes", received.len(), sent.len());
@@ -250,17 +226,17 @@ async fn a_stalled_and_half_closed_session_loses_no_byte_and_still_drains() {
 
 #[tokio::test]
 async fn a_session_that_awaits_its_response_is_passed_on_when_the_time_is_up() {
-    let (mut manager, port) = (FakeSystemd::start().await, free_port().await);
+    let (manager, port) = (FakeSystemd::default(), free_port().await);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let one = TestEndpoint::at(1, listener.local_addr().unwrap());
-    let rig = start_tcp(&mut manager, port, &[&one]).await;
+    let rig = start_tcp(&manager, port, &[&one]).await;
     let mut client = rig.connect().await;
     client.write_u8(0).await.unwrap();
     let mut server = listener.accept().await.unwrap().0;
     server.read_u8().await.unwrap();
     rig.stop().await;
     server.write_u8(7).await.unwrap();
-    let rig = start_tcp(&mut manager, port, &[&one]).await;
+    let rig = start_tcp(&manager, port, &[&one]).await;
     assert_eq!(timeout(SOON, client.read_u8()).await.unwrap().unwrap(), 7);
     rig.stop().await;
 }
@@ -268,16 +244,16 @@ async fn a_session_that_awaits_its_response_is_passed_on_when_the_time_is_up() {
 #[tokio::test]
 async fn resumed_keep_alive_connections_are_counted_and_follow_a_rollout() {
     const CLIENTS: u32 = 20;
-    let (mut manager, port) = (FakeSystemd::start().await, free_port().await);
+    let (manager, port) = (FakeSystemd::default(), free_port().await);
     let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
-    let (rig, mut clients) = (start_tcp(&mut manager, port, &[&one]).await, Vec::new());
+    let (rig, mut clients) = (start_tcp(&manager, port, &[&one]).await, Vec::new());
     for _ in 0..CLIENTS {
         let mut client = KeepAliveClient::connect(port).await;
         assert_eq!(client.get("web", "/who").await.1, "1");
         clients.push(client);
     }
     rig.stop().await;
-    let mut rig = start_tcp(&mut manager, port, &[&one]).await;
+    let mut rig = start_tcp(&manager, port, &[&one]).await;
     assert_eq!(rig.handle.meter().read()[0].instances[0].in_flight, CLIENTS);
     rig.serve(&[&two]).await;
     for client in &mut clients {

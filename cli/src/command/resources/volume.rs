@@ -232,11 +232,11 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
     // Scripts pass the names to other commands, which do not accept host paths.
     let is_table = matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && !app.terminal.quiet;
     let (mut rows, mut warnings) =
-        (listed.volumes.clone(), skein_output::volume::split_warnings(&listed.volumes));
+        (listed.volumes.clone(), skein_master_diagnosis::volumes::split_warnings(&listed.volumes));
     if is_table {
         rows.extend_from_slice(&listed.host_paths);
-        warnings.extend(skein_output::volume::replication_warnings(&listed.volumes));
-        warnings.extend(skein_output::volume::backup_warnings(&listed, text::now()));
+        warnings.extend(skein_master_diagnosis::volumes::replication_warnings(&listed.volumes));
+        warnings.extend(skein_master_diagnosis::volumes::backup_warnings(&listed, text::now()));
     }
     app.print_list(&rows)?;
     for same in listed.volumes.chunk_by(|a, b| (&a.node, &a.name) == (&b.node, &b.name)) {

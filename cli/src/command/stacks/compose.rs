@@ -36,7 +36,7 @@ use super::stack::history;
 use crate::{
     app::App,
     failure::Failure,
-    legacy::earlier_name::{self, CommandEffect},
+    migrate::{self, CommandEffect},
     project::{Project, ProjectArgs},
 };
 
@@ -202,7 +202,7 @@ async fn cp(
     {
         // A deployment has stricter rules for the project's name and for unset variables.
         let effect = CommandEffect::Deploys;
-        project = Box::pin(earlier_name::settle(app, find(app, selection, effect)?, effect)).await?;
+        project = Box::pin(migrate::settle(app, find(app, selection, effect)?, effect)).await?;
         Box::pin(first_copy::create(app, &project, key)).await?;
     }
     Box::pin(containers::cp(app, &project, args)).await
@@ -235,7 +235,7 @@ async fn run_command(
     dry_run: bool,
 ) -> Result<(), Failure> {
     let effect = command.effect();
-    let project = async || Box::pin(earlier_name::settle(app, find(app, selection, effect)?, effect)).await;
+    let project = async || Box::pin(migrate::settle(app, find(app, selection, effect)?, effect)).await;
     if let Some((action, keys)) = command.skipped_by_dry_run().filter(|_| dry_run) {
         let project = project().await?;
         project.existing(app, keys).await?;

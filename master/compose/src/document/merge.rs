@@ -453,7 +453,7 @@ fn is_same(a: &YamlNode, b: &YamlNode) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skein_output::yaml::render;
+    use skein_text::yaml::render;
 
     use super::*;
     use crate::{diagnostic::DiagnosticReport, stack::print, yaml};

@@ -124,7 +124,7 @@ fn the_model_yields_the_same_specs_as_the_files() {
     };
     let mut printed = canonical(SHOP);
     printed.as_object_mut().unwrap().remove("x-a");
-    assert_eq!(specs(&skein_output::yaml::render(&printed)), specs(SHOP));
+    assert_eq!(specs(&skein_text::yaml::render(&printed)), specs(SHOP));
 }
 
 #[test]

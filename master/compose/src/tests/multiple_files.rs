@@ -47,7 +47,7 @@ fn later_file_overrides_variables_in_any_syntax() {
     let ports: Vec<_> =
         stack.services[0].spec.ports.iter().map(|port| (port.container_port, port.publish)).collect();
     assert_eq!(ports, [(8080, PortPublishing::Ingress { port: Some(80) })]);
-    let again = read_as(None, &skein_output::yaml::render(&stack.document())).unwrap();
+    let again = read_as(None, &skein_text::yaml::render(&stack.document())).unwrap();
     assert_eq!(again.services[0].spec, stack.services[0].spec, "the order of the files is not lost");
 }
 
@@ -82,7 +82,7 @@ fn diagnostics_refer_to_the_correct_file() {
 #[test]
 fn printed_stack_round_trips() {
     let shown = stack(FULL).document();
-    let text = skein_output::yaml::render(&shown);
+    let text = skein_text::yaml::render(&shown);
     let again = read_as(None, &text).unwrap_or_else(|found| panic!("{text}\n{}", lines(&found)));
     let specs =
         |stack: Stack| stack.services.into_iter().map(|s| (s.key, s.spec)).collect::<BTreeMap<_, _>>();

@@ -20,7 +20,7 @@ use skein_master_state::{
     owners::published_ports,
 };
 
-use crate::{legacy, status::CallError};
+use crate::status::CallError;
 
 /// The packaged settings use these. They are reserved even if unused, because any node can become a master.
 const STANDARD_PORTS: [(u16, &str); 4] = [
@@ -46,9 +46,7 @@ pub(crate) fn check(
     }
     let Some(spec) = resulting_spec(state, kind) else { return Ok(()) };
     let current = state.service_by_name(&spec.name).map(|service| &*service.spec);
-    if !current.is_some_and(ServiceSpec::has_project_settings) {
-        legacy::check_agents(state, &spec)?;
-    }
+
     for port in
         tcp_ports(&spec).filter(|port| !current.into_iter().flat_map(tcp_ports).any(|old| old == *port))
     {

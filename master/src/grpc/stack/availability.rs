@@ -12,11 +12,11 @@ use skein_master_planner::{
     loss_forecast::{DataAtRisk, LossForecast, LossForecaster, ReplicaFate, RestartData, WaitCause},
 };
 use skein_master_state::{ClusterState, state::Service};
-use skein_output::text;
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, ServiceOutcome},
 };
+use skein_text as text;
 
 use super::lifecycle::no_services;
 use crate::{

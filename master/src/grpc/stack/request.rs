@@ -32,7 +32,6 @@ use crate::{
         console::compose,
         request::write::{RequestValidator, WriteOptions, adapt_to_cluster},
     },
-    legacy,
     status::CallError,
 };
 
@@ -89,7 +88,7 @@ impl Api {
         };
         let mut checks = RequestValidator::default();
         checks.extend(found);
-        if legacy::changes_dialect(state, &deploy) {
+        if changes_dialect(state, &deploy) {
             checks.add("stack", compose::wrong_dialect(&deploy.stack));
         }
         let key = self.security.key_of(state.access());
@@ -298,4 +297,13 @@ pub(super) fn locate_warnings(stack: &Stack, warnings: &[String]) -> Vec<String>
     let all =
         stack.warnings.iter().cloned().chain(warnings.iter().map(|warning| stack.locate_warning(warning)));
     all.map(|one| format!("{}: {}", position(&one), compose::finding(&one).message)).collect()
+}
+
+/// Whether a client has read the files of a project as Swarm does.
+fn changes_dialect(state: &ClusterState, deploy: &DeployStack) -> bool {
+    let mut others = deploy.services.iter().filter(|spec| !spec.is_in_project());
+    others.any(|spec| {
+        let known = state.service_by_name(&spec.name).filter(|known| !known.deleting);
+        known.is_some_and(|known| known.spec.is_in_project() && known.spec.stack() == deploy.stack)
+    })
 }

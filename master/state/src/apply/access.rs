@@ -21,8 +21,8 @@ use super::{ApplyCommandResult, ApplyContext, precondition, workloads::service};
 use crate::{
     access::{AccessCommand, AccessState, SealedVersion, Secret, SecretVersion, Token, TokenKind},
     authorization::{self, stack_of},
-    capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection},
+    replay_rules::ReplayRule,
 };
 
 pub(super) fn apply(step: &mut ApplyContext<'_>, command: &AccessCommand) -> ApplyCommandResult {
@@ -92,7 +92,7 @@ fn set_user(step: &mut ApplyContext<'_>, user: &Arc<User>) -> ApplyCommandResult
     }
     change(step, |access| drop(access.users.insert(user.name.clone(), user.clone())));
     let mut message = format!("user {} is {:?}", user.name, user.role).to_lowercase();
-    if step.state.supports(Capability::PermissionEvents) {
+    if step.state.follows(ReplayRule::PermissionEvents) {
         let stacks: Vec<_> = user.stacks.iter().map(String::as_str).collect();
         let privileges: Vec<_> = user.privileges.iter().map(|one| authorization::flag(*one)).collect();
         for (prefix, granted) in [(" for ", stacks), ("; may use ", privileges)] {
@@ -271,12 +271,12 @@ fn delete_secret(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult 
     };
     let mut users: Vec<_> =
         secret.versions.iter().flat_map(|version| step.state.config_users(version.id)).collect();
-    if step.state.supports(Capability::CredentialSecrets) {
+    if step.state.follows(ReplayRule::CredentialSecrets) {
         users.extend(step.state.credential_users(name));
     }
     let backups = &step.state.settings().config.volume_backups;
     // The backups cannot be decrypted without it.
-    if step.state.supports(Capability::BackupPasswordInUse)
+    if step.state.follows(ReplayRule::BackupPasswordInUse)
         && backups.location.is_some()
         && backups.password_secret() == name
     {

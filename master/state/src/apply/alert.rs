@@ -16,8 +16,8 @@ use crate::{
     alerts::{
         AlertChange, AlertPass, AlertStep, AlertingState, MAX_ALERTS, MAX_SILENCES, NotificationLogEntry,
     },
-    capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
+    replay_rules::ReplayRule,
 };
 
 /// An equal configuration changes nothing.
@@ -135,7 +135,7 @@ fn apply_alert_step(step: &mut ApplyContext<'_>, AlertStep { labels, change }: &
             ..Alert::clone(&before)
         },
         (AlertChange::Fire { annotations, value }, Some(before), Some(AlertPhase::Firing))
-            if step.state.supports(Capability::AlertUpdates) =>
+            if step.state.follows(ReplayRule::AlertUpdates) =>
         {
             Alert { annotations: annotations.clone(), value: value.clone(), ..Alert::clone(&before) }
         }

@@ -12,9 +12,9 @@ use skein_common::{
 
 use super::{ApplyCommandResult, ApplyContext, check_etag, migrate};
 use crate::{
-    capability::Capability,
     command::{CommandOutcome, ObjectKind},
     feature_level::FeatureLevel,
+    replay_rules::ReplayRule,
     state::{ClusterSettings, Service},
 };
 
@@ -30,19 +30,19 @@ pub(super) fn form(
     }
     step.state.cluster_id = Some(id);
     step.state.level = step.state.level.max(level);
-    if level.supports(Capability::Sizing) {
+    if level.follows(ReplayRule::Sizing) {
         let mut settings = ClusterSettings::clone(&step.state.settings);
         let config = Arc::make_mut(&mut settings.config);
         config.sizing.enabled.get_or_insert(true);
-        if level.supports(Capability::RouteKeysOnDisk) {
+        if level.follows(ReplayRule::RouteKeysOnDisk) {
             config.networking.route_keys_on_disk.get_or_insert(true);
         }
-        if level.supports(Capability::UnhealthyDependencies) {
+        if level.follows(ReplayRule::UnhealthyDependencies) {
             config.fail_on_unhealthy_dependency.get_or_insert(true);
         }
         step.put_settings(settings);
     }
-    if routed && level.supports(Capability::RoutedNetworks) {
+    if routed && level.follows(ReplayRule::RoutedNetworks) {
         let before = Arc::clone(&step.state.settings);
         let mut settings = ClusterSettings::clone(&before);
         Arc::make_mut(&mut settings.config).networking.mode = Some(NetworkMode::Routed);

@@ -13,8 +13,8 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyContext, precondition, workloads::service},
-    capability::Capability,
     command::{Precondition, Rejection},
+    replay_rules::ReplayRule,
     state::{ClusterState, Service},
     workloads::{
         deployments::DeployedService,
@@ -43,7 +43,7 @@ fn server(state: &ClusterState, frontend: &Frontend) -> Option<(ServiceId, u16)>
 fn split_from(state: &ClusterState, new: &ServiceSpec, frontend: &Frontend) -> Option<Frontend> {
     let Frontend::Route(key) = frontend else { return None };
     let has_served = |one: &Service| state.instances_of(one.id).any(|instance| state.is_serving(instance));
-    if !state.supports(Capability::RouteHandovers)
+    if !state.follows(ReplayRule::RouteHandovers)
         || state.service_by_name(&new.name).is_some_and(|one| has_served(one))
     {
         return None;
@@ -81,7 +81,7 @@ fn needs_data_of(state: &ClusterState, old: &ServiceSpec, new: &ServiceSpec) -> 
         |name: &str| new.depends_on.iter().any(|one| service::reaches(state, &one.service, name));
     let mut waiting = state.services().filter(|one| one.is_waiting() && state.shares_data(old, &one.spec));
     state.shares_data(old, new)
-        || (state.supports(Capability::SharedHostPaths) && waiting.any(|one| is_dependency(&one.spec.name)))
+        || (state.follows(ReplayRule::SharedHostPaths) && waiting.any(|one| is_dependency(&one.spec.name)))
 }
 
 pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services: &[DeployedService]) {
@@ -93,7 +93,7 @@ pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services
             let may_be_split = is_new || before.handovers.get(&frontend).is_some_and(|one| !one.holds);
             let parent = may_be_split.then(|| split_from(before, &new.spec, &frontend)).flatten();
             let source = parent.as_ref().filter(|_| is_new).unwrap_or(&frontend);
-            let rules = rules_of(before, source).filter(|_| before.supports(Capability::RouteHandovers));
+            let rules = rules_of(before, source).filter(|_| before.follows(ReplayRule::RouteHandovers));
             let old = server(before, source).filter(|(from, _)| *from != new.id);
             let old = old.and_then(|(from, port)| Some((step.state.service(from)?.clone(), port)));
             if let Some((old, port)) =

@@ -11,8 +11,8 @@ use skein_common::{
 
 use super::{ApplyCommandResult, ApplyContext, check_etag, precondition};
 use crate::{
-    capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
+    replay_rules::ReplayRule,
     state::{ClusterState, Service},
     workloads::images::{ImageCommand, ImageSpec, MAX_IMAGES_PER_STACK, PushedImage},
 };
@@ -110,7 +110,7 @@ fn has_too_many(state: &ClusterState, stack: &str) -> bool {
         return false;
     }
     let needed =
-        if state.supports(Capability::ImageRetention) { state.needed_images() } else { BTreeSet::new() };
+        if state.follows(ReplayRule::ImageRetention) { state.needed_images() } else { BTreeSet::new() };
     own().filter(|one| !needed.contains(one.spec.reference.as_str())).count() >= MAX_IMAGES_PER_STACK
 }
 
@@ -155,7 +155,7 @@ fn delete(state: &mut ClusterState, reference: &str, expected: Option<Revision>)
             ),
         ));
     }
-    if state.supports(Capability::ImageRetention) && state.needed_images().contains(reference) {
+    if state.follows(ReplayRule::ImageRetention) && state.needed_images().contains(reference) {
         let message = format!("a stack can roll back to image {reference}: see skein stack history");
         return Err(precondition(Precondition::InUse, message));
     }

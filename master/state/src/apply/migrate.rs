@@ -16,34 +16,34 @@ use skein_common::{
 
 use super::{ApplyContext, access::owners, instances::node_data, workloads::completions};
 use crate::{
-    capability::Capability,
     feature_level::FeatureLevel,
+    replay_rules::ReplayRule,
     state::{ClusterState, DataKind, DataRecord, Service, completions::may_be_one_shot},
 };
 
 /// Sets a higher level, and derives the records that it adds.
 pub(super) fn raise(step: &mut ApplyContext<'_>, level: FeatureLevel) {
     let before = step.state.level;
-    let gains = |capability| level.supports(capability) && !before.supports(capability);
-    if gains(Capability::VolumeRelease) {
+    let gains = |rule| level.follows(rule) && !before.follows(rule);
+    if gains(ReplayRule::VolumeRelease) {
         // The agents have deleted these volumes.
         step.state.forget_expired_data();
     }
     step.state.level = level;
-    if gains(Capability::DataRecords) {
+    if gains(ReplayRule::DataRecords) {
         step.state.record_existing_volumes();
         for instance in step.state.clone().instances().filter(|instance| instance.is_live()) {
             node_data::record(step, instance);
         }
     }
     step.state.mark_legacy_services(before);
-    if gains(Capability::VolumeRelease) {
+    if gains(ReplayRule::VolumeRelease) {
         step.state.release_orphaned_volumes();
     }
-    if gains(Capability::DeployedFiles) {
+    if gains(ReplayRule::DeployedFiles) {
         step.state.mark_deployed_configs();
     }
-    if gains(Capability::Completions) {
+    if gains(ReplayRule::Completions) {
         completions::record_all(step);
         for (spec, has_completed) in step.state.replaced_one_shots() {
             completions::set_version(step.state, &spec, has_completed);
@@ -75,7 +75,7 @@ impl ClusterState {
     /// Whether an agent of version 0.4 may have deleted the data.
     pub(crate) fn has_expired(&self, record: &DataRecord, now: Timestamp) -> bool {
         let mounts = |one: &Instance| one.observed.volumes.iter().any(|volume| volume.name == record.source);
-        !self.supports(Capability::VolumeRelease)
+        !self.follows(ReplayRule::VolumeRelease)
             && record.kind == DataKind::AnonymousVolume
             && record.used_at + ANONYMOUS_RETENTION < now
             && !self.instances_on(record.node).any(|one| one.occupies().is_some() && mounts(one))
@@ -87,7 +87,7 @@ impl ClusterState {
         self.change_data(|_, record| expired.contains(record), |_| None);
     }
 
-    /// Records the volumes that exist when the cluster gains [`Capability::DataRecords`].
+    /// Records the volumes that exist when the cluster gains [`ReplayRule::DataRecords`].
     fn record_existing_volumes(&mut self) {
         let state = self.clone();
         for ((id, slot), node) in state.volumes().pins() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skein_common::{NodeId, instance::Instance, service::rollout::RolloutPhase};
 
 use super::{ApplyContext, rebalance};
-use crate::{capability::Capability, state::Service};
+use crate::{replay_rules::ReplayRule, state::Service};
 
 /// `what` completes the sentence "node NAME …".
 pub(super) fn apply(step: &mut ApplyContext<'_>, id: NodeId, what: &str) {
@@ -21,7 +21,7 @@ fn restart_deadlines(step: &mut ApplyContext<'_>, node: NodeId) {
             || !state.volumes().data_of(one).is_empty()
     };
     let live =
-        state.instances_on(node).filter(|one| state.supports(Capability::RolloutContinuity) && one.is_live());
+        state.instances_on(node).filter(|one| state.follows(ReplayRule::RolloutContinuity) && one.is_live());
     let outdated = live.filter(|one| !state.is_current(one) && is_bound(one));
     for id in outdated.map(|one| one.service).collect::<BTreeSet<_>>() {
         let Some(mut service) = step.state.service(id).map(|one| Service::clone(one)) else { continue };

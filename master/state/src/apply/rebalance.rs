@@ -12,8 +12,8 @@ use skein_common::{
 
 use super::{ApplyCommandResult, ApplyContext, precondition};
 use crate::{
-    capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, RebalanceStep, Rejection},
+    replay_rules::ReplayRule,
     state::ClusterSettings,
 };
 
@@ -50,7 +50,7 @@ pub(super) fn on_node_available(step: &mut ApplyContext<'_>, node: NodeId, what:
             start(step, RebalanceGoal::Even, None, cause);
         }
         // The start identifies a run. With a new one, a conclusion that did not consider this node is skipped.
-        Some(run) if step.state.supports(Capability::RebalanceRestart) => {
+        Some(run) if step.state.follows(ReplayRule::RebalanceRestart) => {
             let run = RebalanceRun { started_at: run.started_at + Duration::from_millis(1), ..run };
             step.put_settings(ClusterSettings { rebalance: Some(run), ..ClusterSettings::clone(&settings) });
         }

@@ -28,9 +28,9 @@ use super::{
     workloads::{completions, stops},
 };
 use crate::{
-    capability::Capability,
     command::{AdoptedInstance, CommandOutcome, ObjectKind, RecoveryCommand, Rejection, UNKNOWN_VERSION},
     recovery::unaccounted_runs,
+    replay_rules::ReplayRule,
     state::{AutoscaleState, ClusterSettings, Recovery, Service},
 };
 
@@ -42,7 +42,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
     match command {
         RecoveryCommand::Open { backup_created_at } => {
             // Masters that do not support recovery cannot be added.
-            step.state.level = step.state.level.max(Capability::Recovery.level());
+            step.state.level = step.state.level.max(ReplayRule::Recovery.level());
             volume_tasks::cancel_all(step);
             maintenance::cancel_all(step);
             mirrors::await_records(step);
@@ -115,7 +115,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
 
 /// The agent registers next, so a reset that is skipped without an error would let the rollback pass for a reboot.
 fn reset_incarnation(step: &mut ApplyContext<'_>, id: NodeId, drawn_from: Revision) -> Result<(), Rejection> {
-    let is_guarded = step.state.supports(Capability::SnapshotDetection);
+    let is_guarded = step.state.follows(ReplayRule::SnapshotDetection);
     let Some(known) = step.state.node(id).filter(|node| is_guarded || node.modified_revision == drawn_from)
     else {
         return Ok(());
@@ -187,7 +187,7 @@ fn adopt(
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),
         // An instance that is older than a volume backup proves that its data descends from it.
-        created_at: if state.supports(Capability::RecoverySafeguards) { at.min(new.observed.at) } else { at },
+        created_at: if state.follows(ReplayRule::RecoverySafeguards) { at.min(new.observed.at) } else { at },
         created_revision: state.revision,
         modified_revision: state.revision,
     };

@@ -128,9 +128,8 @@ const fn level_of_operation(operation: &Operation) -> FeatureLevel {
 }
 
 /// The lowest level whose masters store all of this spec.
-#[must_use]
 #[rustfmt::skip] // One field on each line would take a page.
-pub const fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
+const fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     let ServiceSpec {
         container,
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,

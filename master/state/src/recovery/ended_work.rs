@@ -13,8 +13,8 @@ use skein_common::{
 
 use super::{HeldInstance, RecoveryAction, RecoveryComparison, RecoveryDifference};
 use crate::{
-    capability::Capability,
     command::{JobStep, JobVerdict},
+    replay_rules::ReplayRule,
     state::{ClusterState, Service},
     workloads::command_runs::RunPurpose,
 };
@@ -29,7 +29,7 @@ pub(super) fn is_single_attempt(state: &ClusterState, service: &Service) -> bool
             && service.created_revision <= open.since
     });
     is_in_backup
-        && state.supports(Capability::RecoverySafeguards)
+        && state.follows(ReplayRule::RecoverySafeguards)
         && service.spec.job.backoff_limit == 0
         && !service.is_stopped()
         && !matches!(service.purpose, Some(RunPurpose::PreStart { .. }))

@@ -9,7 +9,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, Service};
-use crate::{Capability, workloads::lifecycle::StopPhase};
+use crate::{replay_rules::ReplayRule, workloads::lifecycle::StopPhase};
 
 impl Service {
     /// Whether its containers get [`skein_common::service::ServiceSpec::container_name`]. A run inherits the label of its
@@ -37,7 +37,7 @@ impl ClusterState {
     ) -> Option<&Arc<Instance>> {
         let spec = self
             .spec(service, generation)
-            .filter(|spec| spec.container.is_kept() && self.supports(Capability::KeptContainers))?;
+            .filter(|spec| spec.container.is_kept() && self.follows(ReplayRule::KeptContainers))?;
         let placed = self.instances_in(service, slot).filter(|one| one.node.is_some());
         // A successor that has failed alongside the holder is younger, but has ended earlier.
         let held = placed.filter(|one| !self.has_yielded(one));
@@ -100,7 +100,7 @@ impl ClusterState {
         service: &'a Service,
     ) -> impl Iterator<Item = &'a Arc<Instance>> {
         let runs = service.spec.container.is_kept()
-            && self.supports(Capability::KeptContainers)
+            && self.follows(ReplayRule::KeptContainers)
             && !service.is_stopped()
             && !service.is_waiting()
             && !self.has_exited(service);

@@ -9,7 +9,7 @@ use skein_common::{
 
 use super::{ClusterState, Service};
 use crate::{
-    capability::Capability,
+    replay_rules::ReplayRule,
     workloads::{
         deployments::{DeployStack, DeployedService, Deployment, DeploymentOutcome, is_same_definition},
         handovers::{Frontend, Handover},
@@ -115,7 +115,7 @@ impl ClusterState {
     pub(crate) fn shares_data(&self, one: &ServiceSpec, other: &ServiceSpec) -> bool {
         let overlaps = |source: &str| other.data_mounts().any(|mount| sources_overlap(source, &mount.source));
         one.shares_volume_with(other)
-            || (self.supports(Capability::SharedHostPaths)
+            || (self.follows(ReplayRule::SharedHostPaths)
                 && one.data_mounts().any(|own| overlaps(&own.source)))
     }
 

@@ -9,7 +9,7 @@ use skein_common::{
 
 use super::{ClusterState, Service};
 use crate::{
-    Capability,
+    replay_rules::ReplayRule,
     workloads::{
         command_runs::RunPurpose,
         deployments::ServiceChange,
@@ -121,7 +121,7 @@ impl ClusterState {
         }
         // The time alone need not differ between two commands.
         let mark = format!("{}/{}", self.time, self.revision.0);
-        let is_kept = spec.container.is_kept() && self.supports(Capability::KeptContainers);
+        let is_kept = spec.container.is_kept() && self.follows(ReplayRule::KeptContainers);
         if service.is_scaled_to_zero() {
             spec.mode = ServiceMode::Replicated { replicas: self.deployed_replicas(service)? };
         } else if (restarts || has_exited) && is_kept {

@@ -9,7 +9,7 @@ use skein_common::{
 };
 
 use super::ClusterState;
-use crate::capability::Capability;
+use crate::replay_rules::ReplayRule;
 
 impl ClusterState {
     /// How many nodes the pool's maximum size, resource limits and hourly budget allow it to add.
@@ -22,7 +22,7 @@ impl ClusterState {
             let is_refused = matches!(FailedCall::read(&past.reason), Some((FailedCall::Create, _)));
             match past.kind {
                 PoolActionKind::Asked => _ = added.insert((&past.node, past.at)),
-                PoolActionKind::GivenUp if is_refused && self.supports(Capability::PoolFailureIsolation) => {
+                PoolActionKind::GivenUp if is_refused && self.follows(ReplayRule::PoolFailureIsolation) => {
                     added.retain(|(node, _)| **node != past.node);
                 }
                 _ => {}
@@ -34,7 +34,7 @@ impl ClusterState {
     /// Whether the pool's recorded failure concerns new machines. One that cannot be deleted must not stop its growth.
     #[must_use]
     pub fn fails_to_grow(&self, pool: &Pool) -> bool {
-        pool.failed_call() != Some(FailedCall::Delete) || !self.supports(Capability::PoolFailureIsolation)
+        pool.failed_call() != Some(FailedCall::Delete) || !self.follows(ReplayRule::PoolFailureIsolation)
     }
 
     /// Whether the pool requests no machines, because its provider has just failed.
@@ -78,7 +78,7 @@ impl ClusterState {
     /// Whether the machine is being deleted and has no node, because it never joined or its node was removed.
     #[must_use]
     pub fn is_abandoned(&self, record: &PoolNode) -> bool {
-        let is_removed = |id| self.supports(Capability::RejoinedMachines) && self.node(id).is_none();
+        let is_removed = |id| self.follows(ReplayRule::RejoinedMachines) && self.node(id).is_none();
         record.phase == PoolPhase::Deleting && record.node.is_none_or(is_removed)
     }
 

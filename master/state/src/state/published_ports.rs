@@ -7,7 +7,7 @@ use skein_common::{ServiceId, service::Protocol};
 
 use super::{ClusterState, Service};
 use crate::{
-    capability::Capability,
+    replay_rules::ReplayRule,
     workloads::{command_runs::RunPurpose, lifecycle::StopPhase},
 };
 
@@ -25,7 +25,7 @@ impl ClusterState {
     pub fn ingress_owner(&self, protocol: Protocol, port: u16) -> Option<ServiceId> {
         let [first, last] = [1, u64::MAX].map(|id| ((protocol, port), ServiceId::from_random(id)));
         let all = self.index.ingress_ports.range(first..=last).filter_map(|(_, id)| self.service(*id));
-        let open = all.filter(|one| !(self.supports(Capability::ReleasedPorts) && one.has_closed_ports()));
+        let open = all.filter(|one| !(self.follows(ReplayRule::ReleasedPorts) && one.has_closed_ports()));
         // A stopped service passes through the phases of a stop again if it has runs to end.
         open.min_by_key(|one| one.is_stopped()).map(|one| one.id)
     }

@@ -20,7 +20,7 @@ use skein_common::{
 use super::{
     ClusterSettings, ClusterState, DemandHistory, NodeOccupancy, RecordedRequest, Recovery, Service,
 };
-use crate::capability::Capability;
+use crate::replay_rules::ReplayRule;
 use crate::{alerts::AlertingState, feature_level::FeatureLevel};
 
 impl ClusterState {
@@ -42,10 +42,9 @@ impl ClusterState {
         self.level
     }
 
-    /// Whether all masters have this capability.
-    #[must_use]
-    pub const fn supports(&self, capability: Capability) -> bool {
-        self.level.supports(capability)
+    /// Whether the rule holds at the cluster's level, as all do once the state is migrated.
+    pub(crate) const fn follows(&self, rule: ReplayRule) -> bool {
+        self.level.follows(rule)
     }
 
     /// Index of the last applied log entry.

@@ -3,7 +3,7 @@
 use skein_common::{image::with_tag, service::ServiceSpec};
 
 use super::{ClusterState, Service, images::has_no_replicas};
-use crate::{capability::Capability, workloads::lifecycle::RemovedImage};
+use crate::{replay_rules::ReplayRule, workloads::lifecycle::RemovedImage};
 
 /// Bounds the state of a cluster that keeps deploying projects under new names. The oldest entry is dropped first.
 const MAX_REMOVED_IMAGES: usize = 4_096;
@@ -22,7 +22,7 @@ impl ClusterState {
     }
 
     pub(super) fn remember_image(&mut self, removed: &Service) {
-        let applies = self.supports(Capability::ImageRetention)
+        let applies = self.follows(ReplayRule::ImageRetention)
             && removed.owner.is_none()
             && removed.spec.is_in_project();
         let Some(key) = self.image_key(&removed.spec).filter(|_| applies) else { return };

@@ -8,7 +8,7 @@ use skein_common::service::{Generation, ServiceSpec};
 
 use super::{ClusterState, Service};
 use crate::{
-    capability::Capability,
+    replay_rules::ReplayRule,
     workloads::deployments::{DeployedService, Deployment, ServiceChange, is_same_definition},
 };
 
@@ -23,7 +23,7 @@ impl ClusterState {
         let is_good = |old: &Generation| !service.failed.contains(old);
         // A failed generation ends the skipping: after its automatic rollback, a manual one must not go further back.
         let was_restarted = |old: &Generation| {
-            self.supports(Capability::SelectiveRollbacks)
+            self.follows(ReplayRule::SelectiveRollbacks)
                 && is_good(old)
                 && self.spec(service.id, *old).is_some_and(is_same)
         };
@@ -41,7 +41,7 @@ impl ClusterState {
         // A user whose release has begun to fail often deploys it again before rolling it back.
         let mut later = self.deployments(stack).iter().filter(|one| one.number > good.number);
         let is_repeated =
-            self.supports(Capability::SelectiveRollbacks) && later.all(|one| self.is_same_release(one, good));
+            self.follows(ReplayRule::SelectiveRollbacks) && later.all(|one| self.is_same_release(one, good));
         self.good_deployment_before(good).filter(|_| is_repeated).or(Some(good))
     }
 
@@ -52,7 +52,7 @@ impl ClusterState {
         let good: Vec<_> = history.filter(|one| one.number < current.number && one.is_good()).collect();
         let origin = current.info.restores.filter(|origin| good.iter().all(|one| one.number <= *origin));
         let is_left_failing = |service: &&Arc<Service>| {
-            self.supports(Capability::SelectiveRollbacks)
+            self.follows(ReplayRule::SelectiveRollbacks)
                 && !service.is_stopped()
                 && service.has_failed(self)
                 && service.user_revision < current.revision
@@ -92,7 +92,7 @@ impl ClusterState {
             let specs: BTreeMap<_, _> =
                 self.release_of(second).into_iter().map(|one| (&one.spec.name, &one.spec)).collect();
             let release = self.release_of(first);
-            let is_partial = self.supports(Capability::SelectiveRollbacks)
+            let is_partial = self.follows(ReplayRule::SelectiveRollbacks)
                 && release.iter().any(|one| one.change == ServiceChange::Omitted);
             release.iter().all(|own| match specs.get(&own.spec.name) {
                 Some(spec) => is_same_definition(&own.spec, spec),

@@ -11,7 +11,7 @@ use skein_common::{
 
 use super::ClusterState;
 use crate::{
-    capability::Capability,
+    replay_rules::ReplayRule,
     scaling::sizing::{NodePressure, ServiceSizing},
 };
 
@@ -56,7 +56,7 @@ impl ClusterState {
 
     /// Zero unless the service has a sizing policy.
     pub(crate) fn steady_memory(&self, service: ServiceId) -> u64 {
-        let applies = self.supports(Capability::SizingMemory)
+        let applies = self.follows(ReplayRule::SizingMemory)
             && self.service(service).is_some_and(|one| one.spec.sizing.is_some());
         self.sizing(service).filter(|_| applies).map_or(0, |sizing| sizing.history.steady_memory())
     }
@@ -108,7 +108,7 @@ impl ClusterState {
         let id = instance.service;
         let replicas = self.service(id).and_then(|one| one.spec.replicas());
         let known = self.established_replicas(id);
-        if self.supports(Capability::SizingMemory)
+        if self.follows(ReplayRule::SizingMemory)
             && instance.is_live()
             && self.sizing(id).is_some()
             && known < replicas

@@ -18,7 +18,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, DemandHistory, Service};
-use crate::{access::AccessState, alerts::AlertingState, capability::Capability};
+use crate::{access::AccessState, alerts::AlertingState, replay_rules::ReplayRule};
 
 /// Smaller errors disappear within 100 minutes, because cluster time slows down while it is ahead.
 const MIN_ERROR: Duration = Duration::from_mins(10);
@@ -45,7 +45,7 @@ impl ClusterState {
     /// Also remembers the recent gaps. Each is longer than all later ones together, so there are few.
     pub(crate) fn advance_time(&mut self, to: Timestamp) {
         let gap = TimeGap { from: self.time, to };
-        if self.supports(Capability::ClockReset) && gap.length() > MIN_ERROR {
+        if self.follows(ReplayRule::ClockReset) && gap.length() > MIN_ERROR {
             self.time_gaps.retain(|known| known.is_recent(gap.from));
             self.time_gaps.push(gap);
         }
@@ -62,14 +62,14 @@ impl ClusterState {
     /// Whether the leader must commit a command, because an idle period would otherwise count as a gap.
     #[must_use]
     pub fn needs_time(&self, now: Timestamp) -> bool {
-        self.supports(Capability::ClockReset) && now.since(self.time) > MIN_ERROR / 2
+        self.follows(ReplayRule::ClockReset) && now.since(self.time) > MIN_ERROR / 2
     }
 
     /// Whether a time must come from a wrong clock. Only a cluster that [keeps its time current](Self::needs_time) can
     /// tell.
     #[must_use]
     pub fn is_in_future(&self, at: Timestamp) -> bool {
-        self.supports(Capability::ClockReset) && at.since(self.time) > MIN_ERROR
+        self.follows(ReplayRule::ClockReset) && at.since(self.time) > MIN_ERROR
     }
 
     /// Backups keep their dates after a reset. One from the future would postpone the next backup until then.
@@ -119,7 +119,7 @@ impl ClusterState {
 
     pub(crate) fn reset_time(&mut self, now: Timestamp) {
         let reset = TimeReset { now, error: self.time.since(now) };
-        self.reset_from = self.reset_from.max(self.supports(Capability::ClockReset).then_some(self.time));
+        self.reset_from = self.reset_from.max(self.follows(ReplayRule::ClockReset).then_some(self.time));
         self.remember_early_runs(now);
         (self.time, self.time_gaps) = (now, Vec::new());
         edit_shared(&mut self.services, |service| reset.service(service));

@@ -63,9 +63,9 @@ pub(crate) struct VolumeStore {
     backups: OrdMap<(ServiceId, Slot), Arc<ReplicaBackups>>,
     /// The volumes of deleted services, and volumes that were restored for a service that does not exist yet.
     retained_volumes: OrdSet<VolumeRecord>,
-    /// Where replicas have stored data. Empty without `Capability::DataRecords`.
+    /// Where replicas have stored data. Empty without `ReplayRule::DataRecords`.
     data: OrdMap<DataOwner, Vec<DataRecord>>,
-    /// When each anonymous volume was released. Empty without `Capability::VolumeRelease`, like `removed_mounts`.
+    /// When each anonymous volume was released. Empty without `ReplayRule::VolumeRelease`, like `removed_mounts`.
     released_volumes: OrdMap<(NodeId, String), VolumeRelease>,
     /// By the name of the service.
     removed_mounts: OrdMap<String, Vec<Mount>>,

@@ -36,7 +36,7 @@ pub(crate) fn balance_policy(reader: &mut FieldReader<'_>, wire: v1::BalancePoli
         explicit_drain: false,
         hold: wire.hold_timeout.map(|hold| duration("hold_timeout", Some(hold), MAX_HOLD)),
     };
-    // Responses and CLIs before version 0.5 fill in every default.
+    // Responses fill in every default.
     let is_filled_in = wire.connect_timeout.and(wire.request_timeout).and(wire.idle_timeout).is_some();
     if wire.drain_timeout.is_some() && (wire.explicit_drain || !is_filled_in) {
         timeouts.set_drain(timeouts.drain);

@@ -25,7 +25,7 @@ pub(super) fn update_policy(
     let failure_action =
         reader.variant(&field("failure_action"), wire.failure_action).unwrap_or(FailureAction::Pause);
     let defaults = UpdatePolicy::default();
-    // Responses and CLIs before version 0.5 fill in every default.
+    // Responses fill in every default.
     let is_filled_in = wire.delay.is_some() && wire.progress_deadline.is_some();
     let is_explicit = wire.monitor.is_some() && (wire.explicit_monitor || !is_filled_in);
     let monitor = reader.duration(&field("monitor"), wire.monitor).unwrap_or(DEFAULT_MONITOR);

@@ -70,6 +70,26 @@ fn every_stored_name_has_a_feature_level() {
 }
 
 #[test]
+fn the_state_machine_does_not_branch_on_a_new_level() {
+    let may_name_levels = |path: &str| {
+        path.ends_with("/feature_level.rs")
+            || path.ends_with("/compatibility.rs")
+            || ["tests", "/testing", "/golden"].iter().any(|part| path.contains(part))
+    };
+    let files = sources().into_iter().filter(|file| file.path.starts_with("master/state/src/"));
+    let breaches = files.filter(|file| {
+        let levels = file.without_tests().split("FeatureLevel::").skip(1);
+        let mut names = levels.filter_map(|rest| rest.split(|c: char| !c.is_ascii_uppercase()).next());
+        let stored = ["", "FIRST", "SECOND", "THIRD", "FOURTH", "FIFTH", "SIXTH", "SEVENTH", "FLOOR"];
+        !may_name_levels(&file.path) && names.any(|name| !stored.contains(&name))
+    });
+    check(
+        "decide the rule before its command is proposed; see CONTRIBUTING.md",
+        breaches.map(|file| file.path),
+    );
+}
+
+#[test]
 fn fields_and_variants_are_found() {
     let code = "\n#[derive(Deserialize)]\npub enum E {\n    /// See: this.\n    A { x: u8 },\n    B(u8),\n}\n\
                 \n#[derive(Debug)]\nstruct S {\n    y: u8,\n}\n";

@@ -13,7 +13,7 @@ use hickory_proto::{
 use skein_agent_balancer::{ListeningPart, SocketKey};
 use skein_agent_core::names::ServiceZone;
 use skein_common::{ServiceId, endpoint::ServiceEndpoints, service::BalancePolicy};
-use skein_os::systemd::ServiceManager;
+use skein_os::systemd::{ServiceManager, Systemd};
 use socket2::Socket;
 use tokio::{sync::watch, task::JoinHandle};
 
@@ -203,8 +203,8 @@ async fn queries_queued_during_an_agent_restart_are_answered() {
         let key = SocketKey { part: ListeningPart::NameServer, protocol, address: at };
         (key.to_string(), socket)
     });
-    // All sockets already exist, so nothing is sent to this address.
-    let manager = ServiceManager::at("@skein-test-nothing-listens");
+    // All sockets already exist, so nothing is sent to systemd.
+    let manager = ServiceManager(Arc::new(Systemd));
     let sockets = SocketStore::new(manager, stored.into());
     let zone = Arc::new(ArcSwap::from_pointee(ServiceZone::new(&[service(1, "", "web")])));
     let server =

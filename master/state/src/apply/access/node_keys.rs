@@ -10,8 +10,8 @@ use super::{announce, change, missing, valid};
 use crate::{
     access::{NODE_KEY_LIFE, NodeKey, Token, TokenKind},
     apply::{ApplyCommandResult, ApplyContext, precondition},
-    capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection},
+    replay_rules::ReplayRule,
 };
 
 const MAX_REMOVED_KEYS: usize = 1_000;
@@ -51,7 +51,7 @@ pub(super) fn join_node(
         return Err(precondition(Precondition::InvalidToken, message));
     }
     let is_bound =
-        step.state.supports(Capability::NodeKeyRules) && !only.is_empty() && !token.join.allow_rename;
+        step.state.follows(ReplayRule::NodeKeyRules) && !only.is_empty() && !token.join.allow_rename;
     let uses_left = uses_left.map(|left| left.saturating_sub(1));
     let kind = TokenKind::Node { uses_left, name: only.clone() };
     let used = Arc::new(Token { kind, ..Token::clone(&token) });
@@ -99,7 +99,7 @@ pub(super) fn confirm_key(step: &mut ApplyContext<'_>, node: NodeId, used: Diges
 /// Revokes the key of a removed node, and bars the node from the join tokens that it may still have.
 pub(in crate::apply) fn revoke_removed(step: &mut ApplyContext<'_>, node: &Node) {
     if let Ok(key) = key_of(step, node.id)
-        && step.state.supports(Capability::RemovedNodeKeys)
+        && step.state.follows(ReplayRule::RemovedNodeKeys)
     {
         change(step, |access| {
             let keys = &mut access.removed_keys;
@@ -108,7 +108,7 @@ pub(in crate::apply) fn revoke_removed(step: &mut ApplyContext<'_>, node: &Node)
         });
     }
     revoke_key(step, node.id);
-    if !step.state.supports(Capability::NodeKeyRules) {
+    if !step.state.follows(ReplayRule::NodeKeyRules) {
         return;
     }
     let name = &node.description.name;
@@ -126,7 +126,7 @@ pub(in crate::apply) fn revoke_removed(step: &mut ApplyContext<'_>, node: &Node)
 
 /// Revokes the key of a node whose machine has rejoined with a new ID.
 pub(in crate::apply) fn revoke_replaced(step: &mut ApplyContext<'_>, node: NodeId) {
-    if step.state.supports(Capability::NodeKeyRules) {
+    if step.state.follows(ReplayRule::NodeKeyRules) {
         revoke_key(step, node);
     }
 }

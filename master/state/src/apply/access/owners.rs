@@ -1,6 +1,6 @@
 //! Records the owners of names, and rejects commands whose authorization is outdated.
 //!
-//! Invariant: nothing is recorded without `Capability::NameOwners`, so masters of version 0.2 hold the same state.
+//! Invariant: nothing is recorded without `ReplayRule::NameOwners`, so masters of version 0.2 hold the same state.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,16 +12,16 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition},
-    capability::Capability,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
     owners::{NameKind, Owner, claims},
+    replay_rules::ReplayRule,
     state::{ClusterState, Service},
 };
 
 /// Records the names of a service that is about to be stored. If it moves to another stack, its names move with it.
 pub(crate) fn record(state: &mut ClusterState, service: &Service) {
     // A scheduled run uses the names of its job.
-    if !state.supports(Capability::NameOwners) || service.owner.is_some() {
+    if !state.follows(ReplayRule::NameOwners) || service.owner.is_some() {
         return;
     }
     let before = state.services.get(&service.id).filter(|before| before.spec.stack() != service.spec.stack());
@@ -40,7 +40,7 @@ pub(crate) fn record(state: &mut ClusterState, service: &Service) {
 
 /// Records the names of all services that have no recorded owner.
 pub(crate) fn derive(state: &mut ClusterState) {
-    if !state.supports(Capability::NameOwners) {
+    if !state.follows(ReplayRule::NameOwners) {
         return;
     }
     let mut table = state.retained_owners.clone();

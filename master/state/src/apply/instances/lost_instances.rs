@@ -11,7 +11,7 @@ use skein_common::{
     instance::{DesiredState, Instance},
 };
 
-use crate::{ClusterState, apply::ApplyContext, capability::Capability};
+use crate::{ClusterState, apply::ApplyContext, replay_rules::ReplayRule};
 
 /// Oldest first.
 fn undecided<'a>(instances: impl Iterator<Item = &'a Arc<Instance>>) -> Vec<Instance> {
@@ -23,7 +23,7 @@ fn undecided<'a>(instances: impl Iterator<Item = &'a Arc<Instance>>) -> Vec<Inst
 
 /// Gives up the lost predecessors of an instance that has been placed.
 pub(in crate::apply) fn replace(step: &mut ApplyContext<'_>, successor: &Instance) {
-    if step.state.supports(Capability::ReturningInstances) {
+    if step.state.follows(ReplayRule::ReturningInstances) {
         for lost in undecided(step.state.instances_in(successor.service, successor.slot)) {
             step.put_instance(Instance { desired: DesiredState::Remove, ..lost });
         }
@@ -32,7 +32,7 @@ pub(in crate::apply) fn replace(step: &mut ApplyContext<'_>, successor: &Instanc
 
 /// A returning node keeps each instance whose replacement is still pending.
 pub(in crate::apply) fn on_node_return(step: &mut ApplyContext<'_>, node: NodeId) {
-    if !step.state.supports(Capability::ReturningInstances) {
+    if !step.state.follows(ReplayRule::ReturningInstances) {
         return;
     }
     for lost in undecided(step.state.instances_on(node)) {

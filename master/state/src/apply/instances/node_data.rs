@@ -10,7 +10,7 @@ use skein_common::{
 
 use crate::{
     apply::ApplyContext,
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{ClusterState, DataKind, DataRecord},
 };
 
@@ -18,7 +18,7 @@ use crate::{
 pub(in crate::apply) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
     pin_volumes(step, instance);
     let observed = &instance.observed;
-    if !step.state.supports(Capability::DataRecords)
+    if !step.state.follows(ReplayRule::DataRecords)
         || !(observed.progress.phase.is_running() || observed.exit_code.is_some() || accepts_copies(instance))
     {
         return;
@@ -64,7 +64,7 @@ fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
                 && instance.observed.volumes.iter().any(|one| one.name == mount.source)
         });
     // A short job can finish before it is reported as running.
-    let has_completed = step.state.supports(Capability::DataRecords)
+    let has_completed = step.state.follows(ReplayRule::DataRecords)
         && (instance.observed.exit_code == Some(0) || has_written_files || accepts_copies(instance))
         && pinned.is_none();
     let runs = (instance.observed.progress.phase.is_running() || has_completed) && !instance.lost;
@@ -76,7 +76,7 @@ fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
     if step.state.volumes().has_volume_data(instance) {
         // A recovery can adopt an instance that was restored on another node after the state was saved.
         let former =
-            step.state.volumes.set_pin(key, node).filter(|_| step.state.supports(Capability::VolumeIdentity));
+            step.state.volumes.set_pin(key, node).filter(|_| step.state.follows(ReplayRule::VolumeIdentity));
         if let Some((former, known)) = former.zip(step.state.volumes.backups_mut(key)) {
             let copies = &mut known.former_copies;
             copies.insert(former);
@@ -123,7 +123,7 @@ fn detect_deletion(step: &mut ApplyContext<'_>, instance: &Instance, new: &mut D
     new.recreated_at = Some(step.state.time);
     let renew = |old| Some(DataRecord { origin: new.origin.clone(), recreated_at: new.recreated_at, ..old });
     step.state.change_data(|_, old| is_same(old, new), renew);
-    if step.state.supports(Capability::BackupLineage) {
+    if step.state.follows(ReplayRule::BackupLineage) {
         step.state.diverge_volumes(new.node, |volume| *volume == new.source);
     }
     let users = step.state.volumes().on_node(new.node).users(&new.source).to_vec();
@@ -179,7 +179,7 @@ pub(in crate::apply) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, in
                     && service.owner.is_none()
                     && !step.state.has_expired(record, step.state.time) =>
             {
-                let expires = !step.state.supports(Capability::VolumeRelease)
+                let expires = !step.state.follows(ReplayRule::VolumeRelease)
                     || step.state.volumes().is_released(record.node, source);
                 if expires {
                     format!(" for {} days", ANONYMOUS_RETENTION.as_secs() / 86_400)
@@ -201,13 +201,13 @@ pub(in crate::apply) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, in
     });
     let keeps_data = messages.is_empty() || keeps_host_path || service.spec.has_local_volumes();
     // Its backups are then dumps of what it has left. A restore that has moved it loads one.
-    if !keeps_data && step.state.supports(Capability::BackupLineage) {
+    if !keeps_data && step.state.follows(ReplayRule::BackupLineage) {
         let known = step.state.volumes.backups_mut((instance.service, instance.slot));
         if let Some(known) = known.filter(|known| !known.lacks_data()) {
             known.diverge();
         }
     }
-    if messages.is_empty() && step.state.supports(Capability::SharedHostPaths) {
+    if messages.is_empty() && step.state.follows(ReplayRule::SharedHostPaths) {
         messages.extend(shared_paths_left_behind(step.state, instance));
     }
     for message in messages {

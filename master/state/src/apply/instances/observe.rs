@@ -17,8 +17,8 @@ use self::progress::{ProgressEvent, ProgressOutcome};
 use super::{containers, node_data};
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, workloads::completions},
-    capability::Capability,
     command::{AgentInstanceReport, CommandOutcome},
+    replay_rules::ReplayRule,
 };
 
 const LOST_BY_NODE: &str = "the node no longer knows this instance";
@@ -34,7 +34,7 @@ pub(in crate::apply) fn observe(
         }
         // This report may be the last one, and have no container. The retention of anonymous volumes counts from it.
         let is_last =
-            step.state.supports(Capability::VolumeRelease) && matches!(report.news, ReportedStatus::Gone);
+            step.state.follows(ReplayRule::VolumeRelease) && matches!(report.news, ReportedStatus::Gone);
         if instance.occupies().is_some()
             && (is_last || instance.observed.volumes.iter().any(|volume| volume.anonymous))
         {

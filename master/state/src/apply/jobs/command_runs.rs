@@ -22,8 +22,8 @@ use crate::{
         precondition,
         workloads::service::{changeable, check_free, check_published, resolve},
     },
-    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
+    replay_rules::ReplayRule,
     state::{ClusterState, Service},
     workloads::command_runs::{PendingSteps, RunPurpose, StepLaunch},
 };
@@ -94,7 +94,7 @@ fn admit(
         let message = format!("the spec of a run must have the name and the stack of {}", owner.spec.name);
         return Err(precondition(Precondition::Immutable, message));
     }
-    if state.supports(Capability::RunAliases)
+    if state.follows(ReplayRule::RunAliases)
         && job.known_labels().uses_aliases()
         && (state.network_mode() != NetworkMode::Routed || owner.spec.is_proxied())
     {

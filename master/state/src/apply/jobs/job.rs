@@ -11,8 +11,8 @@ use skein_common::{
 
 use crate::{
     apply::ApplyContext,
-    capability::Capability,
     command::{JobStep, JobVerdict},
+    replay_rules::ReplayRule,
     state::Service,
 };
 
@@ -52,7 +52,7 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, conclusion: &JobSt
 
 /// Users know a scheduled job by its own name, and its runs are deleted after a while.
 fn record_on_schedule(step: &mut ApplyContext<'_>, run: &Service, conclusion: &JobStep) {
-    if !step.state.supports(Capability::ScheduleResults) || run.purpose.is_some() {
+    if !step.state.follows(ReplayRule::ScheduleResults) || run.purpose.is_some() {
         return;
     }
     let Some(owner) = run.owner.and_then(|id| step.state.service(id)).cloned() else { return };

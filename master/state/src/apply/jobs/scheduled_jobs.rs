@@ -29,10 +29,10 @@ use crate::{
             stops,
         },
     },
-    capability::Capability,
     command::{
         CommandOutcome, DependencyRelease, MAX_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
     },
+    replay_rules::ReplayRule,
     state::{Service, Wait},
     workloads::lifecycle::Lifecycle,
 };
@@ -222,7 +222,7 @@ fn rerun_job(step: &mut ApplyContext<'_>, service: &Service) -> ApplyCommandResu
     // A secret may have changed during the previous run.
     let latest = config::resolve(step.state, &service.spec)
         .ok()
-        .filter(|_| step.state.supports(Capability::JobContinuity));
+        .filter(|_| step.state.follows(ReplayRule::JobContinuity));
     let again = generation::begin(step, service, latest.unwrap_or_else(|| service.spec.clone()), false);
     let message = format!("job {name} restarted by a user");
     step.put_service(again.clone());

@@ -19,9 +19,9 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, node_available},
-    capability::Capability,
     command::CommandOutcome,
     maintenance::{MaintenanceCommand, RebootProgress},
+    replay_rules::ReplayRule,
 };
 
 pub(in crate::apply) fn apply(
@@ -78,7 +78,7 @@ fn report(step: &mut ApplyContext<'_>, node: &mut Node, status: &MachineStatus) 
 
 pub(in crate::apply) fn leave_traffic(step: &mut ApplyContext<'_>, id: NodeId) {
     change(step, id, |step, node| {
-        if step.state.supports(Capability::NodeMaintenance) && node.maintenance.leaving_since.is_none() {
+        if step.state.follows(ReplayRule::NodeMaintenance) && node.maintenance.leaving_since.is_none() {
             node.maintenance.leaving_since = Some(step.state.time);
             let message = format!("node {} is leaving traffic: its /ready fails", node.description.name);
             step.node_event(Info, EventReason::NodeLeaving, node, message);
@@ -89,7 +89,7 @@ pub(in crate::apply) fn leave_traffic(step: &mut ApplyContext<'_>, id: NodeId) {
 /// Records who has just set the node's availability, if that drains it.
 fn attribute(step: &ApplyContext<'_>, node: &mut Node, by: DrainedBy) {
     let is_recorded =
-        node.availability == Availability::Drained && step.state.supports(Capability::DrainAttribution);
+        node.availability == Availability::Drained && step.state.follows(ReplayRule::DrainAttribution);
     node.maintenance.drained_by = is_recorded.then_some(by);
 }
 

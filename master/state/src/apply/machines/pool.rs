@@ -24,8 +24,8 @@ use skein_common::{
 use super::{node, pool_verification};
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, check_etag, precondition},
-    capability::Capability,
     command::{CommandOutcome, ObjectKind, PoolChange, PoolStep, Precondition, Rejection},
+    replay_rules::ReplayRule,
 };
 
 pub(in crate::apply) fn create(
@@ -93,7 +93,7 @@ pub(in crate::apply) fn update(
             ),
         ));
     }
-    if step.state.supports(Capability::PoolUpkeep) {
+    if step.state.follows(ReplayRule::PoolUpkeep) {
         upkeep::on_new_spec(step, &mut pool, spec);
     }
     // After a settings change, the provider is retried immediately, so that the user sees whether the change helped.
@@ -213,7 +213,7 @@ fn advance(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Opti
 }
 
 fn new_record(step: &ApplyContext<'_>, pool: &Pool, one: &PoolStep) -> PoolNode {
-    let cost = pool.price().filter(|_| step.state.supports(Capability::PoolUpkeep));
+    let cost = pool.price().filter(|_| step.state.follows(ReplayRule::PoolUpkeep));
     PoolNode { cost, ..PoolNode::asked(one.node.clone(), step.state.time, one.reason.clone()) }
 }
 
@@ -282,7 +282,7 @@ fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId
     }
     // It started paused, because the provider may already have accepted the deletion.
     if is_late
-        && step.state.supports(Capability::PoolVerification)
+        && step.state.follows(ReplayRule::PoolVerification)
         && step.state.node(id)?.availability == Availability::Paused
     {
         record.node = Some(id);
@@ -307,7 +307,7 @@ fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId
     let tenths = took.as_millis() / 100;
     let reason = format!("{}.{} s after it was asked for", tenths / 10, tenths % 10);
     note(step, pool, Kind::Joined, &one.node, &reason);
-    if step.state.supports(Capability::PoolUpkeep) {
+    if step.state.follows(ReplayRule::PoolUpkeep) {
         upkeep::on_join(step, pool, &one.node, id)?;
     }
     Some(())

@@ -10,8 +10,8 @@ use skein_common::{
 use crate::{
     ClusterState,
     apply::{ApplyContext, precondition},
-    capability::Capability,
     command::{Precondition, Rejection},
+    replay_rules::ReplayRule,
 };
 
 /// A machine of `skein pool check` starts paused, because an instance with data would keep it. So does an abandoned
@@ -19,12 +19,12 @@ use crate::{
 pub(in crate::apply) fn initial_availability(state: &ClusterState, node: &NodeDescription) -> Availability {
     let provider_id = node.labels.get(PROVIDER_ID_LABEL).map(String::as_str);
     // Two providers can use the same IDs.
-    let own_pool = node.labels.get(POOL_LABEL).filter(|_| state.supports(Capability::RejoinedMachines));
+    let own_pool = node.labels.get(POOL_LABEL).filter(|_| state.follows(ReplayRule::RejoinedMachines));
     let mut records = state.pools().flat_map(|pool| {
         let is_own = own_pool.is_none_or(|name| *name == pool.spec.name);
         pool.nodes.values().filter(move |one| is_own || one.name == node.name)
     });
-    let is_temporary = state.supports(Capability::PoolVerification)
+    let is_temporary = state.follows(ReplayRule::PoolVerification)
         && records.any(|one| {
             let is_abandoned = state.is_abandoned(one) && !one.unverified;
             (is_abandoned || one.retirement == Some(Retirement::Check))
@@ -35,7 +35,7 @@ pub(in crate::apply) fn initial_availability(state: &ClusterState, node: &NodeDe
 
 /// A deletion cannot be canceled, because the provider may already have received the call.
 pub(in crate::apply) fn check_activation(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
-    if !state.supports(Capability::PoolVerification)
+    if !state.follows(ReplayRule::PoolVerification)
         || state.pool_record(node).is_none_or(|one| one.phase != PoolPhase::Deleting)
     {
         return Ok(());
@@ -50,7 +50,7 @@ pub(in crate::apply) fn check_activation(state: &ClusterState, node: NodeId) -> 
 /// Starts the time that a machine gets to join again. That of a dead node is needed for its replacement.
 pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) -> Option<()> {
     let record = step.state.pool_record(node.id)?;
-    if !step.state.supports(Capability::PoolVerification)
+    if !step.state.follows(ReplayRule::PoolVerification)
         || node.liveness == Liveness::Down
         || record.phase != PoolPhase::Joined
     {

@@ -9,14 +9,14 @@ use skein_common::{
     pool::{PROVIDER_ID_LABEL, Pool, PoolAction, PoolActionKind, ProviderSpec, VERIFIED_LABEL},
 };
 
-use crate::{ClusterState, apply::ApplyContext, capability::Capability};
+use crate::{ClusterState, apply::ApplyContext, replay_rules::ReplayRule};
 
 /// A machine can appear after its request has failed. If it never joined, it is still known to be empty. One that was
 /// requested before a restore may have joined after the backup.
 pub(in crate::apply) fn is_needed_for_adopted(state: &ClusterState, pool: &Pool, name: &str) -> bool {
     let since_restore = || pool.history.iter().rev().take_while(|past| past.kind != PoolActionKind::Restored);
     let was = |kind| since_restore().any(|past| past.kind == kind && past.node == name);
-    state.supports(Capability::PoolVerification)
+    state.follows(ReplayRule::PoolVerification)
         && (!was(PoolActionKind::Asked) || was(PoolActionKind::Joined))
 }
 
@@ -28,7 +28,7 @@ pub(in crate::apply) fn possible_node<'a>(
 ) -> Option<&'a str> {
     let takes_names = pool.spec.provider.takes_names();
     let record = pool.nodes.get(name).filter(|one| takes_names || one.provider_id.is_some())?;
-    if !state.supports(Capability::PoolVerification) || !record.phase.is_provisioning() {
+    if !state.follows(ReplayRule::PoolVerification) || !record.phase.is_provisioning() {
         return None;
     }
     // A record is newer than its request if the machine was adopted again.
@@ -50,7 +50,7 @@ pub(in crate::apply) fn possible_node<'a>(
 
 /// Any machine may have received data after the backup, and a recovery finds only that of running instances.
 pub(in crate::apply) fn on_restore(step: &mut ApplyContext<'_>) {
-    if !step.state.supports(Capability::PoolVerification) {
+    if !step.state.follows(ReplayRule::PoolVerification) {
         return;
     }
     for mut pool in Vec::from_iter(step.state.pools().map(|pool| Pool::clone(pool))) {
@@ -85,7 +85,7 @@ pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node
 }
 
 fn set_unverified(step: &mut ApplyContext<'_>, node: NodeId, unverified: bool) -> Option<()> {
-    if !step.state.supports(Capability::PoolVerification) {
+    if !step.state.follows(ReplayRule::PoolVerification) {
         return None;
     }
     let (pool, name) = step.state.pools().find_map(|pool| {

@@ -23,8 +23,8 @@ use crate::{
         ApplyCommandResult, ApplyContext, handover, precondition, restart,
         workloads::{completions, generation::SpecOrigin, history, project_homes, rollout, service, stops},
     },
-    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection, validation},
+    replay_rules::ReplayRule,
     rollout_readiness,
     state::{ClusterState, Service},
     workloads::deployments::{DeployStack, DeployedService, DeploymentVerdict, ServiceChange, add_under},
@@ -94,7 +94,7 @@ fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStac
         start_or_stop(step, before, deploy, service)?;
     }
     files::roll_out_secrets(step, deploy, &changed_files);
-    if deploy.is_rollback() && step.state.supports(Capability::DependencyFallback) {
+    if deploy.is_rollback() && step.state.follows(ReplayRule::DependencyFallback) {
         rollback_order::hold_dependents(step, before, &services);
     }
     handover::begin(step, before, &services);
@@ -230,7 +230,7 @@ fn release_name(step: &mut ApplyContext<'_>, spec: &ServiceSpec) -> Result<(), R
     let pruned = step
         .state
         .service_by_name(&spec.name)
-        .filter(|one| one.pruned && step.state.supports(Capability::ModeChanges));
+        .filter(|one| one.pruned && step.state.follows(ReplayRule::ModeChanges));
     let other_mode = pruned.filter(|one| service::check_same_identity(&one.spec, spec).is_err());
     let Some(id) = other_mode.map(|one| one.id) else { return Ok(()) };
     let remains: Vec<_> = step.state.instances_of(id).filter(|one| !one.lost).cloned().collect();

@@ -13,8 +13,8 @@ use skein_common::{
 use super::mirrors;
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition, workloads::service::changeable},
-    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
+    replay_rules::ReplayRule,
     state::{ClusterState, DataKind, DataRecord, Service, VolumeRecord},
     storage::{
         data_locations::{DataCommand, FoundData, VolumeMove},
@@ -103,7 +103,7 @@ impl VolumeMove {
             state.instances_in(id, slot).any(|one| one.node == Some(self.from) && one.occupies().is_some())
         };
         state.node(self.to).is_some()
-            && !(state.supports(Capability::AnonymousVolumeMoves) && self.replicas.iter().any(is_placed))
+            && !(state.follows(ReplayRule::AnonymousVolumeMoves) && self.replicas.iter().any(is_placed))
             && self.replicas.iter().all(is_unchanged)
             && state.volumes().instance_using(self.from, &self.volumes).is_none()
             && !state.volumes().all_data().any(|(_, record)| is_moved(record) && record.used_at > self.time)

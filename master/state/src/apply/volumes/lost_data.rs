@@ -16,7 +16,7 @@ use skein_common::{
 use super::volume_backups::put;
 use crate::{
     apply::ApplyContext,
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{
         ClusterSettings, ClusterState, DataRecord, Recovery, Service,
         volumes::{DataLocation, LocationQuery},
@@ -102,7 +102,7 @@ fn hold(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId
 
 /// A recovery also holds replicas without a recorded backup, because the restored state may be older than their first.
 pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, lost: &Node) {
-    if !step.state.supports(Capability::LostDataHolds) {
+    if !step.state.follows(ReplayRule::LostDataHolds) {
         return;
     }
     let (name, is_recovery) = (&lost.description.name, step.state.recovery().is_some());
@@ -163,7 +163,7 @@ pub(in crate::apply) fn on_node_joined(step: &mut ApplyContext<'_>, node: &Node)
 /// A service that was deployed again during a recovery may have had data of which the restored state knows nothing.
 pub(in crate::apply) fn await_unknown_data(step: &mut ApplyContext<'_>) {
     let state = step.state.clone();
-    let Some(open) = state.recovery().filter(|_| state.supports(Capability::LostDataHolds)) else { return };
+    let Some(open) = state.recovery().filter(|_| state.follows(ReplayRule::LostDataHolds)) else { return };
     for service in state.services().filter(|one| one.user_revision > open.since) {
         let has_policy = service.spec.backup.is_some() && !service.spec.mode.is_job();
         for slot in (1..=service.spec.replicas().filter(|_| has_policy).unwrap_or(0)).map(Slot::Number) {
@@ -196,7 +196,7 @@ pub(in crate::apply) fn stop_awaiting(step: &mut ApplyContext<'_>, adopted: &Ins
     let known = step.state.volumes().backups_of(adopted.service, adopted.slot);
     if let Some(StopCause::Restore { backup, node, .. }) = &known.stopped_for
         && backup.is_empty()
-        && step.state.supports(Capability::LostDataHolds)
+        && step.state.follows(ReplayRule::LostDataHolds)
         && (step.state.node(*node).is_none() || matches!(adopted.slot, Slot::Node(_)))
     {
         let known = ReplicaBackups { stopped_for: None, incomplete: false, ..known };

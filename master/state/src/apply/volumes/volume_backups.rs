@@ -12,8 +12,8 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, jobs::job, plan, precondition},
-    capability::Capability,
     command::{CommandOutcome, DesiredChange, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
+    replay_rules::ReplayRule,
     state::{
         Service,
         volumes::{DataLocation, LocationQuery},
@@ -218,7 +218,7 @@ fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &Stop
         step.state.instances_in(service.id, slot).filter(|instance| instance.desired == DesiredState::Run);
     // Stopping an instance that has completed would make it run again.
     let has_completed = |one: &Instance| {
-        step.state.supports(Capability::RunOnce) && one.observed.progress.phase == InstancePhase::Stopped
+        step.state.follows(ReplayRule::RunOnce) && one.observed.progress.phase == InstancePhase::Stopped
     };
     // A move has no reason to run anything again, so it waits for jobs and leaves failed commands alone.
     let is_spared = |one: &Instance| {
@@ -226,7 +226,7 @@ fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &Stop
     };
     let running: Vec<_> =
         running.filter(|one| !has_completed(one) && !is_spared(one)).map(|instance| instance.id).collect();
-    if step.state.supports(Capability::RunOnce)
+    if step.state.follows(ReplayRule::RunOnce)
         && service.purpose == Some(RunPurpose::OneOff)
         && !running.is_empty()
     {

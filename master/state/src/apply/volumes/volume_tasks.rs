@@ -14,8 +14,8 @@ use skein_common::{
 use super::{data_locations, mirrors, volume_backups};
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition},
-    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
+    replay_rules::ReplayRule,
     state::{ClusterSettings, DataRecord, VolumeRecord},
     storage::{
         backup_holders::BackupHolders,
@@ -57,7 +57,7 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         }
         VolumeEffect::RestoreDismissed { service, slot } => {
             let mut known = step.state.volumes().backups_of(*service, *slot);
-            if known.lacks_data() && step.state.supports(Capability::BackupLineage) {
+            if known.lacks_data() && step.state.follows(ReplayRule::BackupLineage) {
                 known.diverge();
             }
             let last = known.last.filter(|_| !known.lacks_data());
@@ -148,14 +148,14 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
         (
             VolumeWork::Restore(RestoreWork { backup: Some(backup), volumes, path, .. }),
             TaskStep::Succeeded,
-        ) if step.state.supports(Capability::BackupLineage)
+        ) if step.state.follows(ReplayRule::BackupLineage)
             && path.is_empty()
             && !backup.volumes.is_empty() =>
         {
             step.state.forget_origins(task.node, volumes);
         }
         (VolumeWork::Restore(RestoreWork { volumes, .. }), TaskStep::Writing)
-            if !step.state.supports(Capability::BackupLineage) =>
+            if !step.state.follows(ReplayRule::BackupLineage) =>
         {
             step.state.forget_origins(task.node, volumes);
         }
@@ -210,7 +210,7 @@ fn accept_volumes(step: &mut ApplyContext<'_>, node: NodeId, service: ServiceId,
         step.put_settings(ClusterSettings { may_share_backups: false, ..settings });
     }
     let state = &*step.state;
-    let Some(service) = state.service(service).filter(|_| state.supports(Capability::BackupLineage)) else {
+    let Some(service) = state.service(service).filter(|_| state.follows(ReplayRule::BackupLineage)) else {
         return;
     };
     let (replica, volumes) =

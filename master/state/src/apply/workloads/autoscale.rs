@@ -17,8 +17,8 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition},
-    capability::Capability,
     command::{AutoscaleStep, CommandOutcome, DemandBucket, Precondition, Rejection},
+    replay_rules::ReplayRule,
     state::{AutoscaleState, DemandHistory, ManualFloor, Service},
 };
 
@@ -49,7 +49,7 @@ pub(in crate::apply) fn updated_spec(
     let decided =
         service.spec.has_active_policy() && spec.has_active_policy() && !service.is_autoscaling_suspended();
     let would_never_wake =
-        present == 0 && !spec.has_active_policy() && step.state.supports(Capability::WakeWithoutPolicy);
+        present == 0 && !spec.has_active_policy() && step.state.follows(ReplayRule::WakeWithoutPolicy);
     let stays = decided || (given == said_before && !service.is_autoscaling_suspended() && !would_never_wake);
     let number = match &spec.autoscale {
         // This also applies when the policy was removed or disabled: the count that it set is kept.
@@ -73,7 +73,7 @@ pub(in crate::apply) fn updated_spec(
 pub(in crate::apply) fn wake_for_rollout(step: &ApplyContext<'_>, service: Service) -> Service {
     let sleeps =
         service.spec.replicas() == Some(0) && service.is_autoscaled() && !service.is_autoscaling_suspended();
-    if !sleeps || !service.is_trying_new_version() || !step.state.supports(Capability::WakeForRollout) {
+    if !sleeps || !service.is_trying_new_version() || !step.state.follows(ReplayRule::WakeForRollout) {
         return service;
     }
     let mut state =

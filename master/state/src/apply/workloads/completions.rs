@@ -13,7 +13,7 @@ use skein_common::{
 
 use crate::{
     apply::ApplyContext,
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{
         ClusterState, Service,
         completions::{is_same_work, keeps_results, may_be_one_shot},
@@ -29,7 +29,7 @@ pub(in crate::apply) fn record(step: &mut ApplyContext<'_>, instance: &Instance)
         && instance.observed.progress.phase.is_terminal()
         && instance.observed.exit_code.is_some()
         && !instance.lost;
-    if !has_ended || !state.supports(Capability::Completions) || state.recovery().is_some() {
+    if !has_ended || !state.follows(ReplayRule::Completions) || state.recovery().is_some() {
         return;
     }
     let Some(service) = state.service(instance.service).filter(|one| may_be_one_shot(&one.spec)) else {
@@ -89,7 +89,7 @@ pub(in crate::apply) fn inherited(
 /// Call this before a service is stored. It drops the results of slots that no longer exist, and remembers for a rollback
 /// whether a version that is being replaced or pruned has completed.
 pub(in crate::apply) fn follow_change(state: &mut ClusterState, after: &mut Service) {
-    let Some(before) = state.service(after.id).filter(|_| state.supports(Capability::Completions)).cloned()
+    let Some(before) = state.service(after.id).filter(|_| state.follows(ReplayRule::Completions)).cloned()
     else {
         return;
     };
@@ -109,7 +109,7 @@ pub(in crate::apply) fn follow_change(state: &mut ClusterState, after: &mut Serv
 pub(in crate::apply) fn record_expiry(state: &mut ClusterState, job: &Service) {
     let is_deployed =
         job.owner.is_none() && !job.spec.is_in_project() && is_rollback_target(state, &job.spec);
-    if is_deployed && state.supports(Capability::Completions) {
+    if is_deployed && state.follows(ReplayRule::Completions) {
         let has_completed = state.has_completed(job);
         set_version(state, &job.spec, has_completed);
     }

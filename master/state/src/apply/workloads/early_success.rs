@@ -11,7 +11,7 @@ use skein_common::{ServiceId, instance::DesiredState};
 use super::history;
 use crate::{
     apply::ApplyContext,
-    capability::Capability,
+    replay_rules::ReplayRule,
     rollout_readiness::is_only_monitored,
     state::{ClusterState, Service},
     workloads::deployments::{Deployment, DeploymentOutcome, DeploymentResult},
@@ -46,7 +46,7 @@ fn unmonitored_deployments<'a>(
     service: &'a Service,
 ) -> impl Iterator<Item = &'a Arc<Deployment>> {
     state.deployments(service.spec.stack()).iter().filter(move |deployment| {
-        state.supports(Capability::EarlyReadiness)
+        state.follows(ReplayRule::EarlyReadiness)
             && deployment.info.monitor == Some(Duration::ZERO)
             && deployment.info.restores.is_none()
             && deployment.declared().any(|one| (one.id, one.generation) == (service.id, service.generation))

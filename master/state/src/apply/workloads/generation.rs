@@ -12,7 +12,7 @@ use skein_common::{
 use super::completions;
 use crate::{
     apply::{ApplyContext, config},
-    capability::Capability,
+    replay_rules::ReplayRule,
     rollout_readiness::is_only_monitored,
     state::{ClusterState, GenerationOrigin, Service},
     workloads::{command_runs::PendingSteps, deployments::is_same_definition},
@@ -46,10 +46,8 @@ pub(in crate::apply) fn begin(
     kept.retain(|old| !stale.contains(old));
     let mut failed = service.failed.clone();
     failed.extend(
-        (step.state.supports(Capability::GenerationHistory)
-            && !is_accepted
-            && service.has_failed(step.state))
-        .then_some(service.generation),
+        (step.state.follows(ReplayRule::GenerationHistory) && !is_accepted && service.has_failed(step.state))
+            .then_some(service.generation),
     );
     failed.retain(|old| kept.contains(old));
     // A job needs no rollout, because it has no instances to keep Ready. It starts a new run.
@@ -64,7 +62,7 @@ pub(in crate::apply) fn begin(
     // A rollback must not wait for dependencies.
     let waits = !spec.depends_on.is_empty() && spec.schedule.is_none() && !is_rollback;
     // Only a version that was meant to be running is a fallback, and none that must not start twice.
-    let falls_back = step.state.supports(Capability::DependencyFallback)
+    let falls_back = step.state.follows(ReplayRule::DependencyFallback)
         && !(is_job || spec.depends_on.is_empty() || service.is_stopped() || service.is_scaled_to_zero())
         && (!service.is_waiting() || service.held_generation().is_some())
         && step
@@ -72,12 +70,12 @@ pub(in crate::apply) fn begin(
             .spec(service.id, from)
             .is_some_and(|old| old.restart.condition != RestartCondition::None);
     // If no generation has passed its steps, this is still a first deployment. A rollout could fall back to one of them.
-    let is_first = step.state.supports(Capability::RollbackPrerequisites)
+    let is_first = step.state.follows(ReplayRule::RollbackPrerequisites)
         && !is_rollback
         && service.awaits_first_steps()
         && step.state.instances_of(service.id).all(|one| one.node.is_none());
     // The instances that were never replaced would pass for canaries, and keep the abandoned ones running.
-    let is_revert = step.state.supports(Capability::RolloutContinuity)
+    let is_revert = step.state.follows(ReplayRule::RolloutContinuity)
         && !is_rollback
         && unfinished.is_some()
         && step.state.spec(service.id, from).is_some_and(|old| old.can_reuse_instances(&spec));
@@ -107,7 +105,7 @@ pub(in crate::apply) fn begin(
 pub(in crate::apply) fn record_origin(step: &ApplyContext<'_>, service: &mut Service) {
     let generation = service.generation;
     let is_new = step.state.service(service.id).is_none_or(|before| before.generation != generation);
-    if is_new && service.owner.is_none() && step.state.supports(Capability::GenerationHistory) {
+    if is_new && service.owner.is_none() && step.state.follows(ReplayRule::GenerationHistory) {
         service.origins.retain(|origin| service.kept.contains(&origin.generation));
         let (at, actor) = (step.state.time, step.actor_name());
         service.origins.push(GenerationOrigin { generation, at, actor, amended: false });
@@ -125,7 +123,7 @@ pub(in crate::apply) fn amended_origins(
     let mut old = ServiceSpec { mode: spec.mode, ..ServiceSpec::clone(&old) };
     old.update.clone_from(&spec.update);
     old.rollback.clone_from(&spec.rollback);
-    let is_amended = state.supports(Capability::SelectiveRollbacks)
+    let is_amended = state.follows(ReplayRule::SelectiveRollbacks)
         && service.job.is_none()
         && !is_same_definition(&old, spec);
     let mut origins = service.origins.clone();

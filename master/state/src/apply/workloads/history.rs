@@ -14,7 +14,7 @@ use skein_common::{
 
 use crate::{
     apply::ApplyContext,
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{ClusterState, Service},
     workloads::deployments::{
         DeployStack, DeployedService, Deployment, DeploymentInfo, DeploymentOutcome, DeploymentResult,
@@ -49,7 +49,7 @@ pub(in crate::apply) fn adopt(step: &mut ApplyContext<'_>, deploy: &DeployStack)
 
 /// Whether the stack works although its latest deployment has not succeeded, because a user has changed it since.
 fn was_repaired(state: &ClusterState, latest: &Deployment) -> bool {
-    state.supports(Capability::SelectiveRollbacks)
+    state.follows(ReplayRule::SelectiveRollbacks)
         && matches!(latest.result.outcome, DeploymentOutcome::Failed | DeploymentOutcome::Superseded)
         && !state.changed_by_hand(&latest.stack).is_empty()
         && state
@@ -160,8 +160,8 @@ pub(in crate::apply) fn finish(
     let message = format!("deployment {number} of stack {stack} {what}{because}");
     step.stack_event(stack, severity, reason, EventSubject::Cluster, message);
     let now = step.state.time;
-    let revises = step.state.supports(Capability::SelectiveRollbacks)
-        && result.outcome != DeploymentOutcome::Superseded;
+    let revises =
+        step.state.follows(ReplayRule::SelectiveRollbacks) && result.outcome != DeploymentOutcome::Superseded;
     change(step.state, stack, number, |one| (one.result, one.finished_at) = (result, Some(now)));
     if let Some(finished) = step.state.deployment(stack, number).filter(|_| revises).cloned() {
         revise_omitted(step.state, &finished);

@@ -14,7 +14,7 @@ use skein_common::{
 use super::generation::SpecOrigin;
 use crate::{
     apply::ApplyContext,
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{ClusterState, Service, completions::keeps_results},
     workloads::deployments::{DeploymentOutcome, ServiceChange},
 };
@@ -25,7 +25,7 @@ pub(in crate::apply) fn continued(
     job: &Service,
     spec: &ServiceSpec,
 ) -> Option<Arc<ServiceSpec>> {
-    if !(state.supports(Capability::JobContinuity) && job.runs_now()) || spec.schedule.is_some() {
+    if !(state.follows(ReplayRule::JobContinuity) && job.runs_now()) || spec.schedule.is_some() {
         return None;
     }
     // A job that has not started, or keeps failing, may need the new secret.
@@ -48,7 +48,7 @@ pub(in crate::apply) fn kept_result(
     let run = job
         .job
         .as_ref()
-        .filter(|run| run.phase == JobPhase::Completed && state.supports(Capability::JobContinuity))?;
+        .filter(|run| run.phase == JobPhase::Completed && state.follows(ReplayRule::JobContinuity))?;
     // After a rollback, the spec is older than the data.
     let has_run =
         !run.done.is_empty() || state.instances_of(job.id).any(|one| one.generation == run.generation);
@@ -65,7 +65,7 @@ pub(in crate::apply) fn discards_failure(
     spec: &ServiceSpec,
     origin: SpecOrigin,
 ) -> bool {
-    if !state.supports(Capability::JobContinuity)
+    if !state.follows(ReplayRule::JobContinuity)
         || job.job.as_ref().is_none_or(|run| run.phase != JobPhase::Failed)
     {
         return false;
@@ -93,7 +93,7 @@ pub(in crate::apply) fn update_waiting_runs(step: &mut ApplyContext<'_>, owner: 
     let waiting = step
         .state
         .active_runs(owner.id)
-        .filter(|run| run.is_waiting() && step.state.supports(Capability::JobContinuity));
+        .filter(|run| run.is_waiting() && step.state.follows(ReplayRule::JobContinuity));
     let unplaced = waiting.filter(|run| step.state.instances_of(run.id).all(|one| one.node.is_none()));
     for run in unplaced.cloned().collect::<Vec<_>>() {
         let spec = spec_of_run(step.state, owner, run.spec.name.clone());
@@ -133,7 +133,7 @@ fn without_tuning(before: &ServiceSpec, mut after: ServiceSpec) -> ServiceSpec {
 /// A job from version 0.4 may rely on getting new volumes for each run.
 pub(in crate::apply) fn spec_of_run(state: &ClusterState, owner: &Service, name: String) -> Arc<ServiceSpec> {
     let mut spec = ServiceSpec::clone(&owner.spec);
-    if state.supports(Capability::JobContinuity) && !state.is_legacy_service(owner) {
+    if state.follows(ReplayRule::JobContinuity) && !state.is_legacy_service(owner) {
         placeholder::fill_volume_names(&mut spec, owner.id);
     }
     Arc::new(ServiceSpec { name, schedule: None, ..spec })

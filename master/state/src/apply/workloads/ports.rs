@@ -7,14 +7,14 @@ use skein_common::{
 
 use crate::{
     apply::precondition,
-    capability::Capability,
     command::{Precondition, Rejection},
+    replay_rules::ReplayRule,
     state::{ClusterState, Service},
 };
 
 /// Rejects the start of a stopped service whose port another has taken.
 pub(in crate::apply) fn check_start(state: &ClusterState, service: &Service) -> Result<(), Rejection> {
-    if !(service.is_stopped() && state.supports(Capability::ReleasedPorts)) {
+    if !(service.is_stopped() && state.follows(ReplayRule::ReleasedPorts)) {
         return Ok(());
     }
     check_ports(state, service.id, &service.spec).map_err(|why| {
@@ -49,7 +49,7 @@ pub(super) fn check_ports(state: &ClusterState, id: ServiceId, spec: &ServiceSpe
                     owner.spec.name,
                     if may_be_renamed {
                         "; if that was renamed, add --prune or --remove-orphans"
-                    } else if state.supports(Capability::ReleasedPorts) && !owner.spec.stack().is_empty() {
+                    } else if state.follows(ReplayRule::ReleasedPorts) && !owner.spec.stack().is_empty() {
                         "; stop that first, or use another port"
                     } else {
                         ""

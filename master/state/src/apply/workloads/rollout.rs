@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition},
-    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
+    replay_rules::ReplayRule,
     state::{ClusterState, Service, completions::is_same_work},
     workloads::command_runs::PendingSteps,
 };
@@ -139,7 +139,7 @@ fn roll_back_to(
     if step.state.network_mode() != NetworkMode::Shared {
         spec.networking.routed = step.state.routes_new_specs();
     }
-    if step.state.supports(Capability::SelectiveRollbacks) {
+    if step.state.follows(ReplayRule::SelectiveRollbacks) {
         if let Some((schedule, current)) = spec.schedule.as_mut().zip(service.spec.schedule.as_ref()) {
             schedule.suspend = current.suspend;
         }
@@ -158,7 +158,7 @@ fn roll_back_to(
     let mut back =
         generation::with_schedule(service, generation::begin(step, service, spec, true), step.state.time);
     // An old migration can damage a newer schema. A run that has failed must not pass for completed, though.
-    if step.state.supports(Capability::JobContinuity) && !back.failed.contains(&to) {
+    if step.state.follows(ReplayRule::JobContinuity) && !back.failed.contains(&to) {
         back.job = back.job.map(|run| job_run(run.generation, run.started_at, SpecOrigin::Rollback));
     }
     if let Some(rollout) = &mut back.rollout {
@@ -167,7 +167,7 @@ fn roll_back_to(
     let reason = failure.unwrap_or("requested by a user");
     let mut message =
         format!("service {name} is rolling back from generation {} to {to}: {reason}", service.generation);
-    if step.state.supports(Capability::RollbackPrerequisites) {
+    if step.state.follows(ReplayRule::RollbackPrerequisites) {
         message =
             [vec![message], lost_access_rules(&service.spec.routes, &back.spec.routes)].concat().join("; ");
         repeat_steps(&mut back, to);
@@ -225,7 +225,7 @@ fn repeat_steps(back: &mut Service, to: Generation) {
 
 /// Keeps the services that wait for the abandoned generation from starting with the earlier one.
 fn block_dependents(step: &mut ApplyContext<'_>, abandoned: &Service) {
-    let is_interrupted = step.state.supports(Capability::DependencyFallback) && abandoned.runs_now();
+    let is_interrupted = step.state.follows(ReplayRule::DependencyFallback) && abandoned.runs_now();
     if !is_interrupted && !abandoned.has_failed(step.state) {
         return;
     }
@@ -246,7 +246,7 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, conclusion: &Rollo
     let stale = service.generation != conclusion.generation || service.deleting || !rollout.is_in_progress();
     // Masters of version 0.2 apply such a conclusion, and all masters must hold the same state.
     let overruled =
-        rollout.phase == RolloutPhase::Paused && step.state.supports(Capability::RolloutPausePrecedence);
+        rollout.phase == RolloutPhase::Paused && step.state.follows(ReplayRule::RolloutPausePrecedence);
     if stale || overruled {
         return;
     }

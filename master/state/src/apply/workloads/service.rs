@@ -22,8 +22,8 @@ use super::{
 };
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, check_etag, config, networks, precondition},
-    capability::Capability,
     command::{Actor, CommandOutcome, ObjectKind, Precondition, Rejection, validation},
+    replay_rules::ReplayRule,
     state::{ClusterState, Service, completions::is_same_work},
     workloads::command_runs::PendingSteps,
 };
@@ -85,7 +85,7 @@ pub(in crate::apply) fn insert(
         waits: waits && !has_schedule,
         blocked_by: None,
         falls_back: false,
-        sees_clients_by_default: step.state.supports(Capability::ClientAddresses),
+        sees_clients_by_default: step.state.follows(ReplayRule::ClientAddresses),
         origins: Vec::new(),
         address: None,
         autoscale,
@@ -165,7 +165,7 @@ pub(in crate::apply) fn replace(
         (Service { spec: spec.clone(), waits, origins, updated_at: at, ..service.clone() }, message)
     } else {
         let mut next = generation::begin(step, &service, spec.clone(), origin == SpecOrigin::Rollback);
-        if step.state.supports(Capability::RolloutContinuity) && origin == SpecOrigin::User {
+        if step.state.follows(ReplayRule::RolloutContinuity) && origin == SpecOrigin::User {
             keep_pause(&service, &mut next);
         }
         let generation = next.generation;
@@ -178,7 +178,7 @@ pub(in crate::apply) fn replace(
     };
     let had_schedule = service.schedule.is_some();
     let mut service = generation::with_schedule(&service, updated, at);
-    if had_schedule && step.state.supports(Capability::JobContinuity) {
+    if had_schedule && step.state.follows(ReplayRule::JobContinuity) {
         service.job = service.job.map(|run| job_run(run.generation, at, origin));
     }
     step.put_service(service.clone());
@@ -377,7 +377,7 @@ pub(in crate::apply) fn check_republished(
     service: &Service,
     spec: &ServiceSpec,
 ) -> Result<(), Rejection> {
-    let may_differ = step.state.supports(Capability::ProxyFromChanges)
+    let may_differ = step.state.follows(ReplayRule::ProxyFromChanges)
         && !service.pruned
         && (matches!(step.actor, Actor::User | Actor::Person(_) | Actor::TokenHolder { .. })
             || service.spec.balance.proxy_from == spec.balance.proxy_from);
@@ -385,7 +385,7 @@ pub(in crate::apply) fn check_republished(
     if !service.has_closed_ports()
         || service.deleting
         || service.spec.ports != spec.ports
-        || !step.state.supports(Capability::ReleasedPorts)
+        || !step.state.follows(ReplayRule::ReleasedPorts)
     {
         check_ports(step.state, service.id, spec)?;
     }

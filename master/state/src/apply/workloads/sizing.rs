@@ -13,8 +13,8 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext},
-    capability::Capability,
     command::CommandOutcome,
+    replay_rules::ReplayRule,
     scaling::sizing::{NodePressure, RaisedLimit, SizingChange, UsageHistory},
     state::{Service, StateChange},
 };
@@ -73,7 +73,7 @@ pub(in crate::apply) fn reset_raised_limit(
 ) {
     let (state, declared) = (&*step.state, spec.resources.limit.memory_bytes);
     let has_limit = |spec: &ServiceSpec| spec.resources.limit.memory_bytes == declared;
-    if state.supports(Capability::SizingMemory)
+    if state.follows(ReplayRule::SizingMemory)
         && state.memory_limit(service.id, declared) != declared
         && !has_limit(&service.spec)
         && !state

@@ -12,7 +12,7 @@ use skein_common::{
 
 use super::{DataRecord, VolumeIndex};
 use crate::{
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{ClusterState, DataKind, Service},
 };
 
@@ -47,7 +47,7 @@ impl<'a> VolumeIndex<'a> {
     pub fn missing_from_backups(self, service: &Service, slot: Slot) -> Vec<&'a DataRecord> {
         let policy = service.spec.backup.as_deref();
         let is_dump = policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. }));
-        if is_dump || !(self.state.supports(Capability::BackupCoverage) && service.spec.has_local_volumes()) {
+        if is_dump || !(self.state.follows(ReplayRule::BackupCoverage) && service.spec.has_local_volumes()) {
             return Vec::new();
         }
         let expects_all =
@@ -92,7 +92,7 @@ impl ClusterState {
     pub fn may_share_backups(&self) -> bool {
         self.settings.may_share_backups
             || (self.is_rebuild()
-                && self.supports(Capability::BackupLineage)
+                && self.follows(ReplayRule::BackupLineage)
                 && !self.settings.config.volume_backups.is_in_cluster()
                 && self.settings.config.volume_backups.location.is_some())
     }

@@ -13,7 +13,7 @@ use skein_common::{
 
 use super::{DataRecord, VolumeIndex};
 use crate::{
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{ClusterState, DataKind, Service},
 };
 
@@ -118,7 +118,7 @@ impl VolumeIndex<'_> {
         let spec = &service.spec;
         if !spec.is_in_project()
             || spec.mode.is_per_node()
-            || !self.state.supports(Capability::ImplicitBackups)
+            || !self.state.follows(ReplayRule::ImplicitBackups)
         {
             return Vec::new();
         }

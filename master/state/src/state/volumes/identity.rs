@@ -2,7 +2,7 @@
 //! mounted it, and pass to each service that mounts it later.
 //!
 //! Invariant: a volume is identified by its name and its slot, because each replica has its own. Nothing is recorded
-//! without `Capability::VolumeIdentity`, where masters of version 0.2 must arrive at the same state.
+//! without `ReplayRule::VolumeIdentity`, where masters of version 0.2 must arrive at the same state.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,7 +11,7 @@ use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
 
 use super::{DataRecord, VolumeIndex};
 use crate::{
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{ClusterState, Service},
     storage::{
         volume_backups::{ReplicaBackups, StopCause},
@@ -126,7 +126,7 @@ impl ClusterState {
 
     /// Keeps the records of a service that is being deleted. The runs of a schedule are too numerous for that.
     pub(super) fn retain_volumes(&mut self, service: &Service) {
-        if self.supports(Capability::VolumeIdentity)
+        if self.follows(ReplayRule::VolumeIdentity)
             && service.owner.is_none()
             && service.spec.has_local_volumes()
         {
@@ -270,7 +270,7 @@ impl ClusterState {
     /// Call this before a service is stored with other mounts. A restore or a move takes along only the volumes that a
     /// replica mounts. If it returns to an earlier one, it therefore gets an empty volume of that name.
     pub(crate) fn diverge_remounted(&mut self, service: &Service) {
-        let before = self.service(service.id).filter(|_| self.supports(Capability::RemountedVolumes));
+        let before = self.service(service.id).filter(|_| self.follows(ReplayRule::RemountedVolumes));
         let Some(before) = before.cloned() else { return };
         for slot in self.volumes().known_slots(service.id) {
             let volumes = self.volumes();
@@ -306,10 +306,10 @@ impl ClusterState {
     /// The node is removed, or is replaced by a `successor` whose disk may be empty. The volumes that its slots use
     /// from now on are not known to descend from their backups.
     pub(super) fn lose_volumes(&mut self, node: NodeId, successor: Option<NodeId>) {
-        if !self.supports(Capability::VolumeIdentity) {
+        if !self.follows(ReplayRule::VolumeIdentity) {
             return;
         }
-        if self.supports(Capability::BackupLineage) && successor.is_some() {
+        if self.follows(ReplayRule::BackupLineage) && successor.is_some() {
             self.diverge_volumes(node, |_| true);
         }
         self.change_data(

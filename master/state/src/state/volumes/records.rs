@@ -16,8 +16,8 @@ use skein_common::{
 
 use super::VolumeIndex;
 use crate::{
-    capability::Capability,
     owners::has_prefix,
+    replay_rules::ReplayRule,
     state::{ClusterState, Service},
     storage::data_locations::DataKind,
 };
@@ -199,7 +199,7 @@ impl<'a> VolumeIndex<'a> {
             used_at: self.state.time,
             recreated_at: None,
             released: None,
-            stack: (kind == DataKind::BindMount && self.state.supports(Capability::SharedHostPaths))
+            stack: (kind == DataKind::BindMount && self.state.follows(ReplayRule::SharedHostPaths))
                 .then(|| service.spec.stack().to_owned()),
         };
         mounts.chain(anonymous).filter(|(.., target)| service.spec.protects(target)).map(record).collect()
@@ -333,7 +333,7 @@ impl ClusterState {
     /// Whether to record that the node's agent has saved this revision. An agent can be ahead of restored masters.
     #[must_use]
     pub fn needs_saved_revision(&self, node: NodeId, saved: Revision) -> bool {
-        self.supports(Capability::SnapshotDetection)
+        self.follows(ReplayRule::SnapshotDetection)
             && saved <= self.revision
             && saved > self.saved_revisions.get(&node).copied().unwrap_or_default()
             && self.volumes.data.values().flatten().any(|record| record.node == node)

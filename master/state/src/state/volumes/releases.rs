@@ -12,7 +12,7 @@ use skein_common::{
 
 use super::{DataRecord, VolumeIndex};
 use crate::{
-    capability::Capability,
+    replay_rules::ReplayRule,
     state::{ClusterState, DataKind, Service},
 };
 
@@ -64,7 +64,7 @@ impl ClusterState {
     /// Follows a report of an instance that has run.
     pub(crate) fn update_releases(&mut self, instance: &Instance) {
         let service =
-            self.service(instance.service).filter(|_| self.supports(Capability::VolumeRelease)).cloned();
+            self.service(instance.service).filter(|_| self.follows(ReplayRule::VolumeRelease)).cloned();
         let Some((node, service)) = instance.node.zip(service) else { return };
         for volume in &instance.observed.volumes {
             if volume.anonymous && !service.spec.protects(&volume.target) {
@@ -95,7 +95,7 @@ impl ClusterState {
             }
         }
         for record in before.volumes().data_by_name(&spec.name).flat_map(|(_, records)| records) {
-            if self.supports(Capability::VolumeRelease)
+            if self.follows(ReplayRule::VolumeRelease)
                 && before.volumes().is_anonymous(record)
                 && !spec.protects(&record.target)
             {
@@ -106,7 +106,7 @@ impl ClusterState {
 
     /// Follows the removal of a service.
     pub(in crate::state) fn release_data_of(&mut self, service: &Service) {
-        if !self.supports(Capability::VolumeRelease) || service.owner.is_some() {
+        if !self.follows(ReplayRule::VolumeRelease) || service.owner.is_some() {
             return;
         }
         let name = &service.spec.name;
@@ -128,7 +128,7 @@ impl ClusterState {
                 // A volume of Docker Compose is adopted just before its service is created.
                 let used = records
                     .iter()
-                    .filter(|one| !(one.is_unused() && before.supports(Capability::ProjectHomes)));
+                    .filter(|one| !(one.is_unused() && before.follows(ReplayRule::ProjectHomes)));
                 for record in used.filter(|record| before.volumes().is_anonymous(record)) {
                     self.volumes
                         .released_volumes

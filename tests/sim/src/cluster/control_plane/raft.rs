@@ -76,7 +76,7 @@ impl SimCluster {
         if self.raft.leader != Some(master) || self.raft.epoch != epoch {
             return false;
         }
-        let command = self.adapt_to_level(command);
+        self.check_level(&command);
         // Some writes are slow. The state on which such a proposal was based is then out of date at its commit.
         let is_slow = self.settings.mixed && !self.calm && self.dice.percent(4);
         let latency = if is_slow { self.dice.range(50..1_500) } else { self.dice.range(1..15) };

@@ -1,4 +1,4 @@
-//! Simulates a cluster at an earlier feature level, and the end of its upgrade.
+//! Simulates a cluster at the feature level of the last release, and the end of its upgrade.
 //!
 //! Invariant: every promise applies at both levels. The user finishes the upgrade before a step that needs it.
 
@@ -21,21 +21,19 @@ impl SimCluster {
     }
 
     pub(in crate::cluster) fn upgrade_for(&mut self, action: Action) {
-        if (matches!(action, Action::RetireNode(_))
-            || action.capability().is_some_and(|needed| !self.raft.state.supports(needed)))
+        if matches!(action, Action::RetireNode(_))
             && let Some(line) = self.upgrade()
         {
             self.narrate(&line);
         }
     }
 
-    /// Does what the store does before it proposes a command. An older master must understand the result.
-    pub(in crate::cluster) fn adapt_to_level(&mut self, command: Command) -> Command {
+    /// Masters of the last release must understand every command until the upgrade is complete.
+    pub(in crate::cluster) fn check_level(&mut self, command: &Command) {
         // The command that forms the cluster may still be in flight.
         let level = self.raft.state.level().max(self.settings.level);
-        if required_level(&command) > level {
+        if required_level(command) > level {
             self.fail(format!("masters at level {level} do not support {:?}", command.kind));
         }
-        command
     }
 }

@@ -7,8 +7,8 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext},
-    capability::Capability,
     command::{CommandOutcome, LivenessChange},
+    replay_rules::ReplayRule,
 };
 
 /// Duplicate verdicts have no effect, nor do verdicts on nodes that have since been deleted or changed.
@@ -27,7 +27,7 @@ pub(crate) fn judge(step: &mut ApplyContext<'_>, verdicts: &[LivenessChange]) ->
             node.liveness_at = step.state.time;
         }
         step.put_node(node.clone());
-        if !(step.state.supports(Capability::PoolUpkeep) && step.state.released_nodes().contains(&node.id)) {
+        if !(step.state.follows(ReplayRule::PoolUpkeep) && step.state.released_nodes().contains(&node.id)) {
             emit_liveness_event(step, &node);
         }
         if before.liveness == Liveness::Down && node.liveness != Liveness::Down {

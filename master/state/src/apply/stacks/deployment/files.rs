@@ -18,8 +18,8 @@ use skein_common::{
 use crate::{
     access::{AccessCommand, Secret, SecretVersion},
     apply::{ApplyContext, access, config, workloads::service},
-    capability::Capability,
     command::{Rejection, validation},
+    replay_rules::ReplayRule,
     workloads::deployments::{DeployStack, FileChange},
 };
 
@@ -50,7 +50,7 @@ pub(super) fn store(
             Some(known) if known.spec.content == spec.content => {}
             Some(_) => found.add(format!("configs[{position}].content"), spec.conflict()),
             None => {
-                let spec = if step.state.supports(Capability::DeployedFiles) {
+                let spec = if step.state.follows(ReplayRule::DeployedFiles) {
                     Arc::new(spec.deployed())
                 } else {
                     spec.clone()
@@ -99,7 +99,7 @@ fn restore_secret(step: &mut ApplyContext<'_>, stack: &str, name: &str, id: Conf
     let by_user = secret.versions.iter().rposition(|version| !version.deployed);
     let wanted = earlier.max(by_user.unwrap_or_default());
     let number = secret.newest().filter(|_| wanted + 1 < secret.versions.len())?.number + 1;
-    let (set_at, remembers) = (step.state.time, step.state.supports(Capability::DeployedFiles));
+    let (set_at, remembers) = (step.state.time, step.state.follows(ReplayRule::DeployedFiles));
     change_secret(step, name, |secret| {
         let version = secret.versions.remove(wanted);
         secret.has_user_content |= remembers && !version.deployed;
@@ -140,7 +140,7 @@ pub(super) fn prune(step: &mut ApplyContext<'_>, deploy: &DeployStack) -> Vec<Fi
     let is_surplus = |name, labels, is_deployed: bool| {
         is_in(&deploy.stack, labels)
             && !kept.contains(name)
-            && (is_deployed || !state.supports(Capability::DeployedFiles))
+            && (is_deployed || !state.follows(ReplayRule::DeployedFiles))
     };
     let mut changes = Vec::new();
     for config in state.configs().filter(|one| {
