@@ -182,8 +182,8 @@ struct RawAgentSettings {
     /// [default: ::, which is all IPv4 and IPv6 addresses]
     #[arg(long, env = "SKEIN_AGENT_INGRESS_ADDRESS", value_name = "ADDRESS")]
     ingress_address: Option<IpAddr>,
-    /// Number of load balancer threads for published ports; 0 disables published ports on this node [default: one per
-    /// core, at most 4]
+    /// Number of load balancer threads for published ports; 0 disables published ports and service names on this node
+    /// [default: one per core, at most 4]
     #[arg(long, env = "SKEIN_AGENT_PROXY_THREADS", value_name = "COUNT")]
     proxy_threads: Option<usize>,
     /// IPv4 ranges that may reach the unpublished host ports of instances, besides the nodes, such as

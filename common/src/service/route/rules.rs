@@ -91,12 +91,6 @@ impl RouteRules {
         self.auth.is_some() || !self.allow_from.is_empty()
     }
 
-    /// Whether instances receive another `Host` than the client sent.
-    #[must_use]
-    pub fn rewrites_host(&self) -> bool {
-        self.request_headers.keys().any(|name| is_host(name))
-    }
-
     #[must_use]
     pub const fn users(&self) -> Option<&ConfigRef> {
         if let Some(RouteAuth::Basic(users)) = &self.auth { Some(users) } else { None }
