@@ -431,7 +431,6 @@ pub struct SetSecretRequest {
     pub create_only: bool,
     /// Store the version without rolling it out, so that several secrets and a spec can change in one generation. A service
     /// picks up the version with its next update. Repeat the call without this field to update the remaining services.
-    /// Ignored until all masters run 0.3.
     #[prost(bool, tag = "5")]
     pub defer_rollout: bool,
 }
@@ -2492,7 +2491,7 @@ pub struct ClusterConfig {
 #[prost(skip_debug)]
 pub struct ComposeConfig {
     /// Whether `skein compose up` fails as soon as a dependency is unhealthy, instead of waiting for it to recover. An
-    /// update that leaves it unset keeps the current value. Default: true in clusters created by 0.7 or later.
+    /// update that leaves it unset keeps the current value. Default: true in new clusters.
     #[prost(bool, optional, tag = "1")]
     pub fail_on_unhealthy_dependency: ::core::option::Option<bool>,
 }
@@ -2649,7 +2648,7 @@ pub struct NetworkingConfig {
     #[prost(uint32, optional, tag = "70")]
     pub mtu: ::core::option::Option<u32>,
     /// Whether nodes store the private keys and password hashes of routes on disk, to serve HTTPS after a reboot without
-    /// masters. If unset in an update, it is unchanged. Default: true, except in clusters created before version 0.6.
+    /// masters. If unset in an update, it is unchanged. Default: true in new clusters.
     #[prost(bool, optional, tag = "88")]
     pub route_keys_on_disk: ::core::option::Option<bool>,
 }
@@ -2694,7 +2693,7 @@ pub struct ScoreWeights {
 #[prost(skip_debug)]
 pub struct SizingConfig {
     /// Place instances by measured load, and relieve overloaded nodes with moves or new nodes. If unset in an update, it
-    /// is unchanged. Default: true in new clusters, false in clusters that were created before version 0.4.
+    /// is unchanged. Default: true in new clusters.
     #[prost(bool, optional, tag = "1")]
     pub enabled: ::core::option::Option<bool>,
     /// Spread out replicas that share a node once another node is stable. Default: the value of enabled.
@@ -2950,7 +2949,7 @@ pub struct GetStatusResponse {
     /// AddMaster call to an existing member. Until then, it has no state and cannot make changes.
     #[prost(bool, tag = "10")]
     pub waits_to_be_added: bool,
-    /// The highest feature level that the responding master supports. 0 means version 0.1, which supports level 1.
+    /// The highest feature level that the responding master supports.
     #[prost(uint32, tag = "11")]
     pub supported_level: u32,
     /// The cluster's feature level. Calls that require a higher level are rejected with UPGRADE_INCOMPLETE.
@@ -3186,7 +3185,7 @@ impl RebalanceGoal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MemberHealth {
-    /// Unknown, because the responding master or the leader is older than version 0.7.
+    /// Unknown.
     Unspecified = 0,
     /// It responds, and is not known to lag.
     Healthy = 1,
@@ -3396,7 +3395,7 @@ pub mod cluster_service_client {
         }
         /// Checks the masters, the nodes and their connections, data, backups and alert receivers, as `skein doctor` does.
         /// Without a quorum, it checks the masters and reports a failure for the rest. It queries every node and can take
-        /// four seconds, so use GetStatus for frequent health checks. Requires version 0.7.
+        /// four seconds, so use GetStatus for frequent health checks.
         pub async fn diagnose(
             &mut self,
             request: impl tonic::IntoRequest<super::DiagnoseRequest>,
@@ -3457,7 +3456,7 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/UpdateClusterConfig", request.into_request()).await
         }
-        /// Returns the entry nodes, and which of them the entry point leads to. Requires version 0.7.
+        /// Returns the entry nodes, and which of them the entry point leads to.
         pub async fn get_entry_point(
             &mut self,
             request: impl tonic::IntoRequest<super::GetEntryPointRequest>,
@@ -3468,7 +3467,7 @@ pub mod cluster_service_client {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetEntryPoint", request.into_request()).await
         }
         /// Makes one master call a provider with the ready entry nodes, as the leader would. This changes the names or
-        /// addresses, but stores nothing. Requires version 0.7.
+        /// addresses, but stores nothing.
         pub async fn test_entry_point(
             &mut self,
             request: impl tonic::IntoRequest<super::TestEntryPointRequest>,
@@ -3535,7 +3534,7 @@ pub mod cluster_service_server {
         >;
         /// Checks the masters, the nodes and their connections, data, backups and alert receivers, as `skein doctor` does.
         /// Without a quorum, it checks the masters and reports a failure for the rest. It queries every node and can take
-        /// four seconds, so use GetStatus for frequent health checks. Requires version 0.7.
+        /// four seconds, so use GetStatus for frequent health checks.
         async fn diagnose(
             &self,
             request: tonic::Request<super::DiagnoseRequest>,
@@ -3584,7 +3583,7 @@ pub mod cluster_service_server {
             tonic::Response<super::UpdateClusterConfigResponse>,
             tonic::Status,
         >;
-        /// Returns the entry nodes, and which of them the entry point leads to. Requires version 0.7.
+        /// Returns the entry nodes, and which of them the entry point leads to.
         async fn get_entry_point(
             &self,
             request: tonic::Request<super::GetEntryPointRequest>,
@@ -3593,7 +3592,7 @@ pub mod cluster_service_server {
             tonic::Status,
         >;
         /// Makes one master call a provider with the ready entry nodes, as the leader would. This changes the names or
-        /// addresses, but stores nothing. Requires version 0.7.
+        /// addresses, but stores nothing.
         async fn test_entry_point(
             &self,
             request: tonic::Request<super::TestEntryPointRequest>,
@@ -3843,7 +3842,7 @@ pub struct BalancePolicy {
     #[prost(bool, tag = "31")]
     pub send_proxy: bool,
     /// Whether connections in tcp mode, TLS passthrough and UDP arrive from the client's address instead of a node's.
-    /// Default: true, except for services that were created before version 0.6.
+    /// Default: true for new services. An upgrade of the cluster does not change it for existing ones.
     #[prost(bool, optional, tag = "88")]
     pub keep_client_address: ::core::option::Option<bool>,
     /// Up to 64 address ranges (10.0.0.0/8, fd00::/8, or a single address) of trusted proxies. Connections from these
@@ -3891,7 +3890,7 @@ pub struct BalancePolicy {
     /// The published ports on which nodes listen only at 127.0.0.1, so that other machines cannot reach them.
     #[prost(uint32, repeated, tag = "44")]
     pub loopback_ports: ::prost::alloc::vec::Vec<u32>,
-    /// Exceptions to `loopback_ports`. Masters and agents before version 0.5 ignore them, so the ports stay closed.
+    /// Exceptions to `loopback_ports`.
     #[prost(message, repeated, tag = "78")]
     pub port_addresses: ::prost::alloc::vec::Vec<PortAddress>,
     /// Maximum client connections per node on the service's own ports (excluding ports shared through routes). Further
@@ -4668,8 +4667,8 @@ pub struct NodeCondition {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
     /// Unreachable, Isolated, NetworkUnavailable, NetworkBroken, NameServerDown, DiskUnusable, Withdrawn, ClockSkew,
-    /// SharedNetworkInUse, EngineUnresponsive, PortInUse, ClientAddressesHidden, Unprivileged or Duplicate. Later versions
-    /// may add types.
+    /// SharedNetworkInUse, EngineUnresponsive, PortInUse, ClientAddressesHidden, Unprivileged, Duplicate or AgentTooOld.
+    /// Later versions may add types.
     #[prost(string, tag = "2")]
     pub r#type: ::prost::alloc::string::String,
     /// Whether requests fail because of it.
@@ -6561,7 +6560,7 @@ pub mod autoscale_service_server {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RunState {
-    /// The master is older than version 0.5.
+    /// Unknown.
     Unspecified = 0,
     /// Running and ready. A service has all its desired instances, of any generation.
     Ready = 1,
@@ -7658,7 +7657,7 @@ pub struct Route {
     /// Timeout for receiving the response headers. Default: the value in the service's balance policy.
     #[prost(message, optional, tag = "6")]
     pub request_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Access control and changes to requests and responses. Agents older than 0.3 do not serve a route with rules.
+    /// Access control and changes to requests and responses.
     #[prost(message, optional, tag = "7")]
     pub rules: ::core::option::Option<RouteRules>,
 }
@@ -8072,7 +8071,7 @@ pub struct ContainerSpec {
     #[prost(message, optional, tag = "76")]
     pub options: ::core::option::Option<ContainerOptions>,
 }
-/// Less common settings of a container. They require version 0.4 on all nodes.
+/// Less common settings of a container.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -8107,7 +8106,7 @@ pub struct ContainerOptions {
     /// Commands that run in each container before it is stopped, for at most stop_grace.
     #[prost(message, repeated, tag = "10")]
     pub pre_stop: ::prost::alloc::vec::Vec<ProcessOverrides>,
-    /// Like `network_of`, for the process namespace. That service must not share the node's. Requires version 0.6.
+    /// Like `network_of`, for the process namespace. That service must not share the node's.
     #[prost(string, tag = "11")]
     pub processes_of: ::prost::alloc::string::String,
 }
@@ -8335,8 +8334,7 @@ pub struct MountOptions {
     /// For bind mounts: create a missing source as a directory.
     #[prost(bool, tag = "10")]
     pub create: bool,
-    /// For tmpfs: exec, suid, dev, ro, noatime, nodiratime, uid=N, gid=N or nr_inodes=N. Ignored until the masters and the
-    /// node run 0.5.
+    /// For tmpfs: exec, suid, dev, ro, noatime, nodiratime, uid=N, gid=N or nr_inodes=N.
     #[prost(string, repeated, tag = "11")]
     pub tmpfs_flags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// With `files`: the path that the project's home mounts in place of a copy. A new one requires the privilege
@@ -8529,11 +8527,11 @@ pub struct RestartPolicy {
     #[prost(message, optional, tag = "6")]
     pub reset_after: ::core::option::Option<::prost_types::Duration>,
     /// Restarts a failed process only if the service is evidently a server: it has a published port, a route, autoscaling,
-    /// or a startup or liveness probe, or it has listened on a TCP port or passed a check. Requires version 0.6.
+    /// or a startup or liveness probe, or it has listened on a TCP port or passed a check.
     #[prost(bool, tag = "7")]
     pub only_servers: bool,
     /// How long a container may stay unhealthy before it is restarted. In the meantime, it receives traffic if no other
-    /// replica is ready. By default, it is restarted immediately. Requires version 0.6.
+    /// replica is ready. By default, it is restarted immediately.
     #[prost(message, optional, tag = "8")]
     pub unhealthy_after: ::core::option::Option<::prost_types::Duration>,
 }
@@ -8552,7 +8550,7 @@ pub struct ServiceNetworking {
     /// Default: the proxy if the service has balance or autoscale settings, otherwise the kernel.
     #[prost(enumeration = "ServicePath", tag = "4")]
     pub path: i32,
-    /// Also give instances an IPv6 address, on nodes that have IPv6. A change replaces them. Requires version 0.6.
+    /// Also give instances an IPv6 address, on nodes that have IPv6. A change replaces them.
     #[prost(bool, tag = "5")]
     pub ipv6: bool,
 }
@@ -8856,7 +8854,7 @@ pub struct RunOneOffRequest {
     pub validate_only: bool,
     /// Runs the command with these settings instead of the deployed ones. The service with this name must exist, and does
     /// not change. Requires the same permissions as an update to this spec. Its ports, depends_on and
-    /// job.ttl_after_finished also apply to the run. Masters before version 0.5 fail with INVALID_ARGUMENT for service.
+    /// job.ttl_after_finished also apply to the run.
     #[prost(message, optional, tag = "9")]
     pub spec: ::core::option::Option<ServiceSpec>,
     /// Names the run SERVICE-run-NAME, so that only one such run exists at a time. Requires spec. Default: a random name.
@@ -8938,7 +8936,7 @@ pub struct ServiceGeneration {
     /// Number of desired instances that run this generation.
     #[prost(uint32, tag = "3")]
     pub instances: u32,
-    /// When the generation was created. Unset if that was before all masters ran 0.4.
+    /// When the generation was created. Unset if the time was not recorded.
     #[prost(message, optional, tag = "4")]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
     /// Who created it, as in Event.actor.
@@ -9211,8 +9209,8 @@ impl ReadinessState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ServiceAvailability {
-    /// Defaults to standard. A write with an etag and without an update mask keeps the current value, because an older
-    /// client drops the field.
+    /// Defaults to standard. A write with an etag and without an update mask keeps the current value, because a client
+    /// that does not know the field drops it.
     Unspecified = 0,
     /// Docker's defaults apply. Responses report it as unspecified.
     Standard = 1,
@@ -10714,14 +10712,14 @@ pub struct ResolveImageResponse {
     #[prost(bool, tag = "3")]
     pub on_nodes: bool,
     /// The reference that was recorded with remember, unless the stack has since deployed or pushed another image under
-    /// this name. Masters before version 0.5 record nothing.
+    /// this name.
     #[prost(string, tag = "20")]
     pub remembered: ::prost::alloc::string::String,
-    /// Whether one of the queried nodes lacks an image with this tag. Masters before version 0.5 never set it.
+    /// Whether one of the queried nodes lacks an image with this tag.
     #[prost(bool, tag = "21")]
     pub missing_on_nodes: bool,
     /// Whether the name is ambiguous: a node has its own build while others have or would pull another image, or, with
-    /// reuse_known, the nodes have pulled several versions. Masters before version 0.5 never set it.
+    /// reuse_known, the nodes have pulled several versions.
     #[prost(bool, tag = "22")]
     pub differs_on_nodes: bool,
 }
@@ -11536,7 +11534,7 @@ pub struct Observed {
     /// scale to zero. Unset if that is not known.
     #[prost(message, optional, tag = "22")]
     pub listened: ::core::option::Option<ListeningPorts>,
-    /// Set while the container of a Compose project is running. Requires version 0.6.
+    /// Set while the container of a Compose project is running.
     #[prost(message, optional, tag = "30")]
     pub process: ::core::option::Option<ObservedProcess>,
     /// An attempt has listened on a port or passed a check. Reported only for RestartPolicy.only_servers.
@@ -11788,11 +11786,10 @@ pub struct StreamLogsRequest {
     pub pattern: ::prost::alloc::string::String,
     /// Makes the stream resumable: it then also has messages without a line, which set `progress` or `mark`. Start with an
     /// empty value. After a lost connection, repeat the request with the progress so far, and every line arrives once.
-    /// Ignored with `all` or `previous`, and before version 0.5.
+    /// Ignored with `all` or `previous`.
     #[prost(message, optional, tag = "11")]
     pub resume: ::core::option::Option<LogProgress>,
     /// Limits `stack` to the services with these names, and their scheduled runs. Cannot be combined with all or previous.
-    /// Ignored before version 0.5.
     #[prost(string, repeated, tag = "12")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The source of the logs. Required.
@@ -11844,7 +11841,7 @@ pub struct StreamLogsResponse {
     /// The attempt (container) that wrote the line, starting at 1; 0 if unknown.
     #[prost(uint32, tag = "8")]
     pub attempt: u32,
-    /// Name of the instance's service. Empty before version 0.4, whose masters ignore `all`, `until` and `pattern`.
+    /// Name of the instance's service.
     #[prost(string, tag = "9")]
     pub service_name: ::prost::alloc::string::String,
     /// Set in the first message of a resumable stream, and for new instances. Store its revision, and add its cursors,
@@ -11966,18 +11963,16 @@ pub struct ExecStart {
     #[prost(message, optional, tag = "8")]
     pub size: ::core::option::Option<TerminalSize>,
     /// Only checks that the caller may access the target: the stream closes without a message. Leave command and
-    /// connect_to unset. Masters before version 0.3 then fail with INVALID_ARGUMENT.
+    /// connect_to unset.
     #[prost(bool, tag = "20")]
     pub check_access: bool,
-    /// Connects stdin and stdout to a target instead of running a command. The exit code is 0. Older agents reject this
-    /// with EXEC_REFUSED.
+    /// Connects stdin and stdout to a target instead of running a command. The exit code is 0.
     #[prost(oneof = "exec_start::ConnectTo", tags = "9, 10, 11, 12, 13, 14, 15, 16")]
     pub connect_to: ::core::option::Option<exec_start::ConnectTo>,
 }
 /// Nested message and enum types in `ExecStart`.
 pub mod exec_start {
-    /// Connects stdin and stdout to a target instead of running a command. The exit code is 0. Older agents reject this
-    /// with EXEC_REFUSED.
+    /// Connects stdin and stdout to a target instead of running a command. The exit code is 0.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum ConnectTo {
         /// A TCP port on the container's own address. The port does not need to be published.
@@ -11995,19 +11990,18 @@ pub mod exec_start {
         #[prost(message, tag = "12")]
         MainProcess(super::MainProcess),
         /// The container's processes, which are written to stdout: a line of titles, then a line for each process, with tabs
-        /// between the columns. Leave command unset. Requires version 0.5.
+        /// between the columns. Leave command unset.
         #[prost(message, tag = "13")]
         Processes(super::ProcessList),
         /// A command that keeps running after the call finishes. Its output is discarded. Leave command unset; user,
-        /// working_dir and environment apply. Requires version 0.5.
+        /// working_dir and environment apply.
         #[prost(message, tag = "14")]
         Detached(super::DetachedCommand),
         /// A signal for the main process, such as `HUP`, `SIGUSR1` or `10`; see ExecStarted.is_stop_signal. Leave command
-        /// unset. Requires version 0.6.
+        /// unset.
         #[prost(string, tag = "15")]
         Signal(::prost::alloc::string::String),
-        /// Pauses all processes of the container if true, and resumes them if false. Leave command unset. Requires version
-        /// 0.6.
+        /// Pauses all processes of the container if true, and resumes them if false. Leave command unset.
         #[prost(bool, tag = "16")]
         Paused(bool),
     }
@@ -12285,7 +12279,7 @@ impl Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum InstanceCause {
-    /// There is no message, or the agent or a master is older than version 0.5.
+    /// There is no message.
     Unspecified = 0,
     /// None of the following.
     Other = 1,
@@ -16252,7 +16246,7 @@ pub struct WebhookReceiver {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The chat service that the URL belongs to. Requires version 0.6 on all masters.
+    /// The chat service that the URL belongs to.
     #[prost(enumeration = "ChatFormat", tag = "3")]
     pub format: i32,
 }
@@ -16855,7 +16849,7 @@ pub mod alert_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AlertService/SetAlertConfig", request.into_request()).await
         }
-        /// Sets or deletes one rule or receiver, and keeps the others, including concurrent changes. Requires version 0.7.
+        /// Sets or deletes one rule or receiver, and keeps the others, including concurrent changes.
         pub async fn update_alert_config(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateAlertConfigRequest>,
@@ -16953,7 +16947,7 @@ pub mod alert_service_server {
             tonic::Response<super::SetAlertConfigResponse>,
             tonic::Status,
         >;
-        /// Sets or deletes one rule or receiver, and keeps the others, including concurrent changes. Requires version 0.7.
+        /// Sets or deletes one rule or receiver, and keeps the others, including concurrent changes.
         async fn update_alert_config(
             &self,
             request: tonic::Request<super::UpdateAlertConfigRequest>,
@@ -17912,7 +17906,7 @@ pub struct Certificate {
     /// Why the last order failed, or why the certificate is unusable.
     #[prost(string, tag = "11")]
     pub last_error: ::prost::alloc::string::String,
-    /// What each connected node serves. Agents before version 0.3 do not report this.
+    /// What each connected node serves.
     #[prost(message, repeated, tag = "12")]
     pub nodes: ::prost::alloc::vec::Vec<NodeCertificate>,
 }
@@ -19129,11 +19123,10 @@ pub struct Event {
     /// Who caused the event.
     #[prost(string, tag = "8")]
     pub actor: ::prost::alloc::string::String,
-    /// The stack that the event is about, if any. Empty for events from before version 0.4.
+    /// The stack that the event is about, if any.
     #[prost(string, tag = "9")]
     pub stack: ::prost::alloc::string::String,
-    /// Why the instance that the event is about has failed or has a warning. Unspecified for other causes, and for events
-    /// from before version 0.5.
+    /// Why the instance that the event is about has failed or has a warning. Unspecified for other causes.
     #[prost(enumeration = "InstanceCause", tag = "10")]
     pub cause: i32,
 }
@@ -19700,11 +19693,11 @@ pub struct ReadComposeRequest {
     /// Swarm does. A project cannot be read as Swarm does until it has been removed.
     #[prost(enumeration = "ComposeDialect", tag = "5")]
     pub dialect: i32,
-    /// Without a dialect, reads a stack that has no services as a project. Masters before 0.7 ignore it.
+    /// Without a dialect, reads a stack that has no services as a project.
     #[prost(bool, tag = "6")]
     pub prefer_project: bool,
     /// Mounted paths of a project that start as empty directories, such as `./data`. An upload cannot send their content,
-    /// so other paths are rejected. Entries that no service mounts are ignored. Masters before 0.7 ignore the field.
+    /// so other paths are rejected. Entries that no service mounts are ignored.
     #[prost(string, repeated, tag = "7")]
     pub empty_directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -20220,7 +20213,7 @@ pub struct ListMetricBlocksResponse {
     /// The size of each block in bytes, by file name.
     #[prost(map = "string, uint64", tag = "1")]
     pub blocks: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
-    /// Free space on the file system of this master's data directory. Unset before version 0.5.
+    /// Free space on the file system of this master's data directory.
     #[prost(uint64, optional, tag = "2")]
     pub disk_free_bytes: ::core::option::Option<u64>,
 }
@@ -20876,8 +20869,7 @@ pub struct QueryMetricsResponse {
     #[prost(uint32, tag = "4")]
     pub left_out: u32,
     /// Interval between the samples that were read: 15 seconds or five minutes. The step is never shorter. Data older than
-    /// a day requires windows of at least ten minutes, as in `rate(x\[10m\])`. Unset before version 0.4, whose masters ignore
-    /// `end` and `peak`.
+    /// a day requires windows of at least ten minutes, as in `rate(x\[10m\])`.
     #[prost(message, optional, tag = "5")]
     pub resolution: ::core::option::Option<::prost_types::Duration>,
     /// One sentence for each metric in the expression that the masters do not record, with the name to use instead if
@@ -25119,7 +25111,7 @@ pub struct DeployStackRequest {
     /// Names of services, configs and secrets that are not listed, but must not be removed.
     #[prost(string, repeated, tag = "7")]
     pub keep: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Names of listed services that are deployed as stopped. The other listed services start. Masters before 0.5 ignore it.
+    /// Names of listed services that are deployed as stopped. The other listed services start.
     #[prost(string, repeated, tag = "30")]
     pub stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Time from the stop signal to SIGKILL for the containers that are replaced or pruned. Default: their stop_grace.
@@ -25163,7 +25155,7 @@ pub struct DeployStackRequest {
     /// The sources of mounts that are single files at the project's home. Removing such a mount causes only a warning.
     #[prost(string, repeated, tag = "40")]
     pub single_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What else happens to the listed services that exist. Masters before 0.7 ignore it.
+    /// What else happens to the listed services that exist.
     #[prost(message, optional, tag = "41")]
     pub renewal: ::core::option::Option<RenewalOptions>,
 }
@@ -25175,7 +25167,7 @@ pub struct RenewalOptions {
     /// Removes a service whose mode changes, and creates it again. It keeps its named volumes; its anonymous ones are
     /// deleted later, as after any removal. The call fails with FAILED_PRECONDITION and the type IMMUTABLE if the service is
     /// running, IN_USE if one of its runs is, and BUSY during a recovery or if a container is starting, stopping or
-    /// unreachable. Requires version 0.7 on all masters.
+    /// unreachable.
     #[prost(bool, tag = "1")]
     pub change_modes: bool,
     /// Starts the services and jobs that have exited again, even if their specs are unchanged, or they were still running
@@ -25439,7 +25431,7 @@ pub mod stack_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Deploys stacks as a whole, and keeps their histories. Writes fail with UPGRADE_INCOMPLETE until all masters run 0.4.
+    /// Deploys stacks as a whole, and keeps their histories.
     #[derive(Debug, Clone)]
     pub struct StackServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -25532,7 +25524,7 @@ pub mod stack_service_client {
             crate::unary::call(&mut self.inner, "/skein.v1.StackService/RollBackStack", request.into_request()).await
         }
         /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
-        /// RemoveStack, it requires masters of 0.5 and returns once it is committed; use GetStackProgress to wait.
+        /// RemoveStack, it returns once it is committed; use GetStackProgress to wait.
         pub async fn stop_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::StopStackRequest>,
@@ -25543,7 +25535,7 @@ pub mod stack_service_client {
             crate::unary::call(&mut self.inner, "/skein.v1.StackService/StopStack", request.into_request()).await
         }
         /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
-        /// before the start. Each gets a new instance, which stops once its container exists. Requires version 0.6.
+        /// before the start. Each gets a new instance, which stops once its container exists.
         pub async fn create_containers(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateContainersRequest>,
@@ -25584,7 +25576,7 @@ pub mod stack_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.StackService/RemoveStack", request.into_request()).await
         }
-        /// Lists the stacks and Compose projects that have services. Requires version 0.7.
+        /// Lists the stacks and Compose projects that have services.
         pub async fn list_stacks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListStacksRequest>,
@@ -25604,7 +25596,7 @@ pub mod stack_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetStackProgress", request.into_request()).await
         }
-        /// Predicts what the loss of each node would do to a stack, and changes nothing. Requires version 0.7.
+        /// Predicts what the loss of each node would do to a stack, and changes nothing.
         pub async fn explain_availability(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainAvailabilityRequest>,
@@ -25668,7 +25660,7 @@ pub mod stack_service_server {
             tonic::Status,
         >;
         /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
-        /// RemoveStack, it requires masters of 0.5 and returns once it is committed; use GetStackProgress to wait.
+        /// RemoveStack, it returns once it is committed; use GetStackProgress to wait.
         async fn stop_stack(
             &self,
             request: tonic::Request<super::StopStackRequest>,
@@ -25677,7 +25669,7 @@ pub mod stack_service_server {
             tonic::Status,
         >;
         /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
-        /// before the start. Each gets a new instance, which stops once its container exists. Requires version 0.6.
+        /// before the start. Each gets a new instance, which stops once its container exists.
         async fn create_containers(
             &self,
             request: tonic::Request<super::CreateContainersRequest>,
@@ -25710,7 +25702,7 @@ pub mod stack_service_server {
             tonic::Response<super::RemoveStackResponse>,
             tonic::Status,
         >;
-        /// Lists the stacks and Compose projects that have services. Requires version 0.7.
+        /// Lists the stacks and Compose projects that have services.
         async fn list_stacks(
             &self,
             request: tonic::Request<super::ListStacksRequest>,
@@ -25726,7 +25718,7 @@ pub mod stack_service_server {
             tonic::Response<super::GetStackProgressResponse>,
             tonic::Status,
         >;
-        /// Predicts what the loss of each node would do to a stack, and changes nothing. Requires version 0.7.
+        /// Predicts what the loss of each node would do to a stack, and changes nothing.
         async fn explain_availability(
             &self,
             request: tonic::Request<super::ExplainAvailabilityRequest>,
@@ -25751,7 +25743,7 @@ pub mod stack_service_server {
             tonic::Status,
         >;
     }
-    /// Deploys stacks as a whole, and keeps their histories. Writes fail with UPGRADE_INCOMPLETE until all masters run 0.4.
+    /// Deploys stacks as a whole, and keeps their histories.
     #[derive(Debug)]
     pub struct StackServiceServer<T> {
         inner: Arc<T>,
