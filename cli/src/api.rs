@@ -115,14 +115,6 @@ fn missing(what: &str) -> Failure {
     Failure::Failed(format!("the master's response has no {what}"))
 }
 
-/// Masters keep the stored rules of a route that omits them, so an empty set must be explicit.
-fn with_rules(mut spec: ServiceSpec) -> ServiceSpec {
-    for route in &mut spec.routes {
-        route.rules.get_or_insert_default();
-    }
-    spec
-}
-
 impl ApiClient {
     pub fn new(masters: FailoverClient, stale: bool) -> Self {
         let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };

@@ -85,8 +85,6 @@ export async function planDeployment(compose: Upload, prune: boolean): Promise<R
   }
 }
 
-
-
 /** After these, a write may still have been committed. */
 const INCONCLUSIVE = [Code.Unknown, Code.Unavailable, Code.DeadlineExceeded, Code.Canceled, Code.Internal];
 

@@ -42,7 +42,10 @@ export function cancelOperation({ id, kind, target }: Operation): Action {
   const [noun, summary] =
     kind === 'restore-node'
       ? ['restore', 'Restored replicas stay on their new nodes, and the others keep waiting.']
-      : [kind === 'retire-node' ? 'retirement' : 'drain', 'Data that has moved stays on its new nodes, and the other services continue here.'];
+      : [
+          kind === 'retire-node' ? 'retirement' : 'drain',
+          'Data that has moved stays on its new nodes, and the other services continue here.',
+        ];
   return {
     label: 'Stop',
     caption: `Stop ${noun}`,

@@ -47,11 +47,7 @@ async function filesOf(stack: string): Promise<string[]> {
 }
 
 /** Returns what was kept. */
-async function removeAll(
-  stack: string,
-  requestId: string,
-  progress: (text: string) => void,
-): Promise<string[]> {
+async function removeAll(stack: string, requestId: string, progress: (text: string) => void): Promise<string[]> {
   await call(StackService.method.removeStack, { stack, requestId });
   for (;;) {
     const { removal, pending } = await call(StackService.method.getStackProgress, { stack });
@@ -60,8 +56,6 @@ async function removeAll(
     await delay(500);
   }
 }
-
-
 
 async function plan(stack: string): Promise<Plan> {
   const [services, files] = [servicesOf(stack), await filesOf(stack)];

@@ -1,11 +1,6 @@
 <!-- @component Edits or uploads a Compose file, shows its findings and its plan, and applies it. -->
 <script lang="ts">
-  import {
-    type Review,
-    type StackPlan,
-    describeApplyError,
-    planDeployment,
-  } from '../actions/deploy';
+  import { type Review, type StackPlan, describeApplyError, planDeployment } from '../actions/deploy';
   import { cluster } from '../api/cluster.svelte';
   import { messageOf } from '../api/rpc.svelte';
   import { unconfirmedDirectories } from '../model/deployment';

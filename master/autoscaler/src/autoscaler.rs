@@ -192,7 +192,7 @@ impl Autoscaler {
         watched.forecast.measure(&decision, signals.ready, now);
         let latest =
             watched.record_latest(&service.spec, decision, &signals, foreseen, load.is_complete(), now);
-        let mut step = watched.step_to_replicate(state, service, &policy, latest, now)?;
+        let mut step = watched.step_to_replicate(service, &policy, latest, now)?;
         if step.record.replicas < current {
             step.busy = scale_down::busiest(state, service.id, step.record.replicas, load, seen);
         }
@@ -427,10 +427,9 @@ impl TrackedService {
     /// The data to replicate, if anything has changed.
     fn step_to_replicate(
         &mut self,
-        state: &ClusterState,
         service: &Service,
         policy: &AutoscalePolicy,
-        (decision, mut record): (Decision, Arc<DecisionRecord>),
+        (decision, record): (Decision, Arc<DecisionRecord>),
         now: Timestamp,
     ) -> Option<AutoscaleStep> {
         let known = service.autoscale.as_deref();

@@ -20,7 +20,7 @@ use std::{pin::Pin, sync::Arc};
 use futures_util::{Stream, StreamExt as _};
 use skein_common::{Violations, service::is_volume_name};
 use skein_master_planner::mirrors;
-use skein_master_state::{ClusterState, Command, CommandKind, storage::mirrors::MirrorCommand};
+use skein_master_state::{ClusterState, Command, storage::mirrors::MirrorCommand};
 use skein_proto::v1::{
     self, volume_service_client::VolumeServiceClient, volume_service_server::VolumeService,
 };

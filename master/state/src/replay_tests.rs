@@ -21,7 +21,7 @@ struct RecordedEntry {
 }
 
 fn read(path: &PathBuf) -> Vec<RecordedEntry> {
-    let bytes = zstd::decode_all(fs::File::open(path).unwrap()).unwrap();
+    let bytes = zstd::decode_all(fs::read(path).unwrap().as_slice()).unwrap();
     let (mut entries, mut unread) = (Vec::new(), bytes.as_slice());
     while !unread.is_empty() {
         let (revision, rest) = split_first(unread).unwrap();

@@ -147,7 +147,7 @@ impl ScriptedAgent {
             let response = within_timeout("a message of the master", self.inbound.message()).await?;
             match response.ok_or(Status::ok("the end"))?.message.expect("a message with content") {
                 Message::StartImageTasks(start) => {
-                    drop(tokio::spawn(serve_images(self.client.clone(), start)))
+                    drop(tokio::spawn(serve_images(self.client.clone(), start)));
                 }
                 message => return Ok(message),
             }

@@ -34,7 +34,7 @@ use tonic::{
 
 use super::{
     agent::{ScriptedAgent, hello},
-    harness::{MasterTestCluster, apply_request, reason, restartable, until, within_timeout},
+    harness::{MasterTestCluster, apply_request, reason, until, within_timeout},
 };
 
 /// A machine with one master of a secured cluster.

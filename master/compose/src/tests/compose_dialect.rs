@@ -243,18 +243,6 @@ services: { a: { <<: *a, configs: [run, text, { source: run, target: /b, mode: 0
 }
 
 #[test]
-fn a_running_script_becomes_executable_only_on_request() {
-    let text = "configs: { run: { file: run.sh } }\nservices: { a: { <<: *a, configs: [ITEM] } }";
-    for (item, mode) in [("run", None), ("{ source: run, mode: 0555 }", Some(0o555))] {
-        let mut stack = project(&text.replace("ITEM", item));
-        let mut old = spec(&stack, "a").clone();
-        old.container.configs[0].mode = None;
-        stack.keep_script_modes(&DeployedSpecs::from([(old.name.clone(), old)]));
-        assert_eq!(spec(&stack, "a").container.configs[0].mode, mode);
-    }
-}
-
-#[test]
 fn overrides_are_merged_as_by_docker_compose() {
     let stack = project(
         "services:

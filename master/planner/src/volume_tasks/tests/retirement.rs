@@ -81,7 +81,8 @@ fn the_data_moves_before_the_node_and_then_its_master_are_removed() {
 #[test]
 fn a_failed_move_keeps_the_node_and_its_master() {
     let (mut leader, db, node) = Leader::retiring_database();
-    leader.0.judge(leader.0.state.volume_tasks().active().next().unwrap().node, Liveness::Down);
+    let destination = leader.0.state.volume_tasks().active().next().unwrap().node;
+    leader.0.judge(destination, Liveness::Down);
     leader.settle_after(STEP_TIMEOUT);
     assert_eq!((leader.retirement().0, leader.runs_on(db)), (OperationState::Failed, Some(node)));
     assert_eq!(leader.0.state.node(node).unwrap().availability, Availability::Active);

@@ -11,7 +11,7 @@ use skein_common::{
     InstanceId, ServiceId,
     instance::{DesiredState, Instance, Slot, assignment::Assignment},
     node::Availability,
-    service::{RESTARTED_LABEL, RestartCondition, ServiceSpec, UpdateOrder},
+    service::{RestartCondition, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
     AppliedCommand, ClusterState, command::Plan, state::StateChange, workloads::command_runs::RunPurpose,
@@ -36,8 +36,7 @@ pub struct InterruptionLedger {
     placed: BTreeMap<(ServiceId, Slot), InstanceId>,
     /// Instances whose direct successor is on the same node.
     replaced_in_place: BTreeSet<InstanceId>,
-    /// The marks of restarts from before the cluster could keep containers. They ask for new ones.
-    pub recreations: BTreeSet<String>,
+
     started_commands: BTreeSet<ServiceId>,
     /// Instances that were created while their service could run as several containers.
     replicated: BTreeSet<InstanceId>,

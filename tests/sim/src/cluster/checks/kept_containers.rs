@@ -26,8 +26,8 @@ impl SimCluster {
             .filter(|one| one.desired == DesiredState::Stop && own.lineage != Some(own.id));
         let definition = |one: &Assignment| {
             let mut container = one.container.clone();
-            let marks = container.labels.remove(RESTARTED_LABEL).unwrap_or_default();
-            (container, marks.split(';').find_map(|mark| self.interruptions.recreations.get(mark)))
+            container.labels.remove(RESTARTED_LABEL);
+            container
         };
         let is_reused = engine.containers.get(id).is_some_and(|one| one.is_reused);
         let is_abandoned = engine.containers.values().any(|old| {

@@ -107,7 +107,7 @@ impl SimCluster {
         Some(format!("compose {command:?} with {files}{}", refusal.unwrap_or_default()))
     }
 
-    /// The seed's mode, if the masters cannot change it now. The CLI's fallback for that case is not simulated.
+    /// The seed's mode, if the masters cannot change it now. The CLI's wait for that case is not simulated.
     fn fixed_seed_mode(&self) -> Option<ServiceMode> {
         let state = &self.raft.state;
         let seed = state.service_by_name(&skein_compose::service_name(PROJECT, "seed"))?;
@@ -119,24 +119,14 @@ impl SimCluster {
     fn read_project(&mut self, files: Checkout, with_tools: bool) -> Option<Stack> {
         self.project.checkout = files;
         let state = &self.raft.state;
-        let deployed = || {
-            state
-                .services_of_stack(PROJECT)
-                .map(|one| (one.spec.name.clone(), ServiceSpec::clone(&one.spec)))
-                .collect()
-        };
+        let deployed = state.services_of_stack(PROJECT);
         let facts = DeploymentFacts {
-            deployed: deployed(),
-            running: deployed(),
+            deployed: deployed.map(|one| (one.spec.name.clone(), ServiceSpec::clone(&one.spec))).collect(),
             node_roles: Vec::new(),
-            stored_file: String::new(),
-            has_history: true,
-            level: state.level().number(),
             used_ports: free_ports::used_by(state.services().map(|one| &*one.spec)),
         };
-        let prepared = files
-            .read(with_tools)
-            .and_then(|mut stack| stack.prepare(&facts, &mut Vec::new()).map(|()| stack));
+        let prepared =
+            files.read(with_tools).and_then(|mut stack| stack.adapt(&facts, &mut Vec::new()).map(|()| stack));
         let mut stack =
             prepared.map_err(|errors| self.fail(format!("{files} is invalid: {errors:?}"))).ok()?;
         if files.is_on_node && !files.is_second {
