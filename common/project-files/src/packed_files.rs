@@ -51,8 +51,8 @@ pub struct WritableMount {
     pub origin: Option<String>,
 }
 
-/// The last layer of a writable path. It does not affect the reference, and starts with an empty archive, so that
-/// agents of version 0.4 skip it.
+/// The last layer of a writable path. It does not affect the reference, and its stored format starts with
+/// an empty archive.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct CheckoutDetails {

@@ -340,8 +340,7 @@ pub enum CommandKind {
     Certificate(crate::certificates::CertificateCommand),
     /// Opens or finishes a recovery. Only clusters that were restored from a backup have it in their log.
     Recovery(RecoveryCommand),
-    /// Changes a replica's backup records. Masters of the previous release exit when they encounter this kind, so it is
-    /// proposed only for services with a backup policy, or when the settings specify a backup location.
+    /// Changes a replica's backup records.
     Volumes(VolumeCommand),
     /// Advances a volume task.
     VolumeTask(VolumeUpdate),

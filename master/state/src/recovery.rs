@@ -42,7 +42,7 @@ pub struct HeldInstance {
     pub node: NodeId,
     pub id: InstanceId,
     pub observed: ObservedState,
-    /// The assignment that the agent received. Agents of earlier versions do not send it.
+    /// The assignment that the agent received. `None` = it has not arrived in time.
     pub assignment: Option<Arc<Assignment>>,
 }
 

@@ -46,7 +46,7 @@ pub(crate) fn wakes_on_request(spec: &ServiceSpec) -> bool {
     allows_zero(spec) && spec.is_load_balanced()
 }
 
-/// `None` = the service may sleep, or its policy never lets it. Agents before version 0.5 report no listeners.
+/// `None` = the service may sleep, or its policy never lets it.
 #[must_use]
 pub fn obstacle(state: &ClusterState, service: &Service) -> Option<SleepObstacle> {
     let spec = &service.spec;

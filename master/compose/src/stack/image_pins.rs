@@ -82,10 +82,15 @@ pub fn query(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, when: ResolveWh
     })
 }
 
-/// Whether a spec from a file equals the deployed one, apart from what the cluster adds.
+/// Whether a spec from a file equals the deployed one, apart from what the cluster adds. Modes of configs and tmpfs
+/// flags do not count: an unchanged file can differ in those from a stored spec, and must not put a newer image on the
+/// service's data.
 fn has_same_containers(deployed: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let (mut deployed, mut spec) = (deployed.clone(), spec.clone());
-    deployed.container.configs.iter_mut().for_each(|mount| mount.id = None);
+    for container in [&mut deployed.container, &mut spec.container] {
+        container.configs.iter_mut().for_each(|mount| (mount.id, mount.mode) = (None, None));
+        container.mounts.iter_mut().for_each(|mount| mount.options.tmpfs_flags.clear());
+    }
     spec.networking.routed = deployed.networking.routed;
     deployed.can_reuse_instances(&spec)
 }

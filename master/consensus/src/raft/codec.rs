@@ -280,8 +280,7 @@ pub struct AppendMessage {
     /// none.
     #[serde(default)]
     pub acknowledged: u64,
-    /// The receiver may acknowledge entries although it has no data (`voting_without_data.rs`). Masters of earlier versions do
-    /// not send this.
+    /// The receiver may acknowledge entries although it has no data (`voting_without_data.rs`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub may_be_empty: Option<bool>,
 }
@@ -400,7 +399,7 @@ pub struct VoteReply {
     pub vote: StoredVote,
     pub granted: bool,
     pub last: Option<LogPosition>,
-    /// The sender is ready for the first election. Masters of earlier versions do not send this, and are always ready.
+    /// The sender is ready for the first election.  Set only in responses to a status probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takes_part: Option<bool>,
     /// Set only in responses to [`VoteMessage::status_probe`].

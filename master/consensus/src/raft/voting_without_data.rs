@@ -95,20 +95,6 @@ impl ConsensusAdmission {
         self.is_open() || (term > 0 && term == self.0.endorsed_term.load(Ordering::Acquire))
     }
 
-    /// Whether a candidate may get this master's vote. `may_be_empty`: whether the candidate allows this master to have
-    /// no data. Masters of earlier versions do not send it.
-    #[must_use]
-    pub fn admits_candidate(&self, may_be_empty: Option<bool>) -> bool {
-        self.admits(may_be_empty == Some(true))
-    }
-
-    /// Whether a leader's entries may be accepted and acknowledged. A leader of an earlier version never demotes this
-    /// master, so there is no point in waiting for that.
-    #[must_use]
-    pub fn admits_leader(&self, may_be_empty: Option<bool>) -> bool {
-        self.admits(may_be_empty != Some(false))
-    }
-
     /// Records that the leader of `term` does not rely on what this master acknowledged before it started.
     pub fn excuse_lost_entries(&self, term: u64) {
         self.0.excused_term.fetch_max(term, Ordering::AcqRel);
@@ -121,8 +107,11 @@ impl ConsensusAdmission {
         term <= self.0.excused_term.load(Ordering::Acquire)
     }
 
-    fn admits(&self, is_safe: bool) -> bool {
-        if is_safe {
+    /// Whether a candidate may get this master's vote, or a leader's entries may be acknowledged. `may_be_empty`: whether
+    /// the caller allows this master to have no data.
+    #[must_use]
+    pub fn admits(&self, may_be_empty: Option<bool>) -> bool {
+        if may_be_empty == Some(true) {
             self.open();
         } else if !self.is_open() && !self.0.claimed.swap(true, Ordering::AcqRel) {
             tracing::warn!(
@@ -160,12 +149,12 @@ mod tests {
         let wiped = ConsensusAdmission::new(false, true);
         assert!(!wiped.has_lost_data(), "nobody has asked yet");
         for may_be_empty in [None, Some(false)] {
-            assert!(!wiped.admits_candidate(may_be_empty));
+            assert!(!wiped.admits(may_be_empty));
         }
-        assert!(!wiped.admits_leader(Some(false)) && wiped.has_lost_data());
+        assert!(!wiped.admits(Some(false)) && wiped.has_lost_data());
         // The master is a learner now.
-        assert!(wiped.admits_leader(Some(true)) && !wiped.has_lost_data());
-        assert!(wiped.admits_leader(Some(false)) && wiped.admits_candidate(Some(false)));
+        assert!(wiped.admits(Some(true)) && !wiped.has_lost_data());
+        assert!(wiped.admits(Some(false)));
     }
 
     #[test]
@@ -185,13 +174,8 @@ mod tests {
     #[test]
     fn master_with_data_is_always_admitted() {
         let admission = ConsensusAdmission::new(true, true);
-        assert!(admission.admits_candidate(None) && admission.admits_leader(Some(false)));
+        assert!(admission.admits(None) && admission.admits(Some(false)));
         assert!(!admission.has_lost_data());
-    }
-
-    #[test]
-    fn a_leader_of_an_earlier_version_is_followed() {
-        assert!(ConsensusAdmission::new(false, true).admits_leader(None));
     }
 
     #[test]

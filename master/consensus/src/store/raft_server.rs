@@ -147,7 +147,7 @@ impl RaftServer {
             self.refuse_removed(candidate)?;
             let admission = &self.store.0.admission;
             if !admission.endorse(ask.vote.term, ask.last.unwrap_or_default())
-                && !admission.admits_candidate(ask.may_be_empty)
+                && !admission.admits(ask.may_be_empty)
             {
                 return encode(FrameKind::Voted, &self.status_reply());
             }
@@ -384,7 +384,7 @@ impl AppendRequestStream {
         if append.may_be_empty == Some(true) {
             admission.excuse_lost_entries(append.vote.term);
         }
-        if !admission.is_open_in(append.vote.term) && !admission.admits_leader(append.may_be_empty) {
+        if !admission.is_open_in(append.vote.term) && !admission.admits(append.may_be_empty) {
             return Err(no_data_error());
         }
         self.check_acknowledged_entries(&append)?;

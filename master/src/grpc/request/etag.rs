@@ -1,7 +1,7 @@
 //! Decides which etags a write may carry: any etag issued since a user last changed the object.
 //!
 //! Rollouts, the autoscaler and agents also change objects, and callers do not need to know about those changes. The
-//! state machine compares revisions exactly, as masters of earlier versions do, so the revision is updated before the
+//! state machine compares revisions exactly, as it did for every stored command, so the revision is updated before the
 //! command is proposed. If a user changes the object in between, the state machine rejects the command.
 
 use skein_common::Revision;

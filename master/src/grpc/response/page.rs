@@ -84,7 +84,7 @@ impl PageRequest {
 }
 
 impl<K: PageKey> PageRequest<K> {
-    /// For lists that were released without pages. Their older clients ignore `next_page_token`, so a request without
+    /// For lists that were released without pages. Their clients may ignore `next_page_token`, so a request without
     /// a size receives everything.
     pub fn decode_optional(size: u32, token: &str, filter: &str) -> Result<Self, Violations> {
         let page = Self::parse(size, token, filter)?;

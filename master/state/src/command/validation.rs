@@ -3,7 +3,7 @@
 //! Invariant: nothing here reads the state. Only the proposing master validates, so masters of different versions apply
 //! a log entry identically even if their rules differ.
 //!
-//! The previous release wrote three kinds of command to the log without these checks, and rejected them when it applied
+//! Version 0.2 wrote three kinds of command to the log without these checks, and rejected them when it applied
 //! them: [`replicas`], [`node_description`] and [`silence`]. `apply` runs these three checks again, so that such an
 //! entry is still rejected on replay. They must therefore never change: any additional rule for these kinds belongs
 //! only in [`CommandKind::violations`].
@@ -251,7 +251,7 @@ mod tests {
         }
     }
 
-    /// The previous release wrote these entries to the log, with these responses.
+    /// Version 0.2 wrote these entries to the log, with these responses.
     #[test]
     fn invalid_old_log_entries_are_still_rejected_on_replay() {
         use crate::{Command, command::Actor, testing::Cluster};

@@ -61,10 +61,7 @@ impl ClusterState {
         if ports.iter().any(|one| one.address != policy.address_of(one.protocol, one.port)) {
             policy.set_addresses(ports);
         }
-        // Agents of version 0.5 use the first entry. With `::1`, they would close 127.0.0.1.
-        let both = policy.port_addresses.iter().filter(|one| one.is_ipv6_loopback());
-        let fallbacks = both.map(|one| PortAddress { address: Some(Ipv4Addr::LOCALHOST.into()), ..*one });
-        policy.port_addresses = fallbacks.chain(policy.port_addresses.iter().copied()).collect();
+
         policy
     }
 

@@ -1,6 +1,6 @@
 //! Records the owners of names, and rejects commands whose authorization is outdated.
 //!
-//! Invariant: nothing is recorded without `ReplayRule::NameOwners`, so masters of version 0.2 hold the same state.
+//! Invariant: nothing is recorded without `ReplayRule::NameOwners`, so old logs replay to the same state.
 
 use std::{collections::BTreeSet, sync::Arc};
 

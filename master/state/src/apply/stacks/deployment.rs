@@ -249,7 +249,7 @@ fn renewed(service: &Service) -> Service {
     Service { deleting: false, rollout, ..service.clone() }
 }
 
-/// Removing the label of the last restart would restart the service again. A client before version 0.6 also omits a
+/// Removing the label of the last restart would restart the service again. An API client can also omit a
 /// part of a project's restart policy.
 fn keep_restart(spec: &mut Arc<ServiceSpec>, current: &ServiceSpec) {
     if spec.is_in_project()

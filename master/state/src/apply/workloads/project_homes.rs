@@ -1,4 +1,4 @@
-//! Keeps a project at its home when a spec comes from elsewhere: an older client, the console or a rollback.
+//! Keeps a project at its home when a spec comes from elsewhere: an API client, the console or a rollback.
 //!
 //! Invariant: a spec that omits the home never gets a copy of a path that only the home has.
 
@@ -63,7 +63,7 @@ fn inherit(state: &ClusterState, spec: &ServiceSpec, mount: &mut Mount) -> Resul
     if mount.inherit_home(known) && may_differ {
         let message = format!(
             "the files that Git tracks in {home} can change only in the project's home, {}: check out the version \
-             there, and run skein compose up of version 0.6 or later",
+             there, and run skein compose up ",
             home.project
         );
         return Err(precondition(Precondition::StorageConflict, message));

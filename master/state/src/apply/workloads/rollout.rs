@@ -244,7 +244,7 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, conclusion: &Rollo
     let Some(service) = step.state.service(conclusion.service).cloned() else { return };
     let Some(rollout) = service.rollout.clone() else { return };
     let stale = service.generation != conclusion.generation || service.deleting || !rollout.is_in_progress();
-    // Masters of version 0.2 apply such a conclusion, and all masters must hold the same state.
+    // Version 0.2 applied such a conclusion, and its log must replay to the same state.
     let overruled =
         rollout.phase == RolloutPhase::Paused && step.state.follows(ReplayRule::RolloutPausePrecedence);
     if stale || overruled {

@@ -2,7 +2,7 @@
 //! mounted it, and pass to each service that mounts it later.
 //!
 //! Invariant: a volume is identified by its name and its slot, because each replica has its own. Nothing is recorded
-//! without `ReplayRule::VolumeIdentity`, where masters of version 0.2 must arrive at the same state.
+//! without `ReplayRule::VolumeIdentity`, so that old logs replay to the same state.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -339,8 +339,7 @@ impl ClusterState {
             && self.volumes.data.values().flatten().any(|record| record.node == node)
     }
 
-    /// Whether an agent that knows only this revision has lost one that it had saved. Agents before version 0.5 report
-    /// none.
+    /// Whether an agent that knows only this revision has lost one that it had saved.
     #[must_use]
     pub fn is_rolled_back(&self, node: NodeId, seen: Revision) -> bool {
         seen != Revision::default() && self.saved_revisions.get(&node).is_some_and(|saved| seen < *saved)

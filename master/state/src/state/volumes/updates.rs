@@ -93,7 +93,7 @@ impl VolumeStore {
         }
     }
 
-    /// Only for slots with backups. Masters of earlier versions track neither backups nor stale copies.
+    /// Only for slots with backups. Old logs track neither backups nor stale copies.
     fn note_former_copy(&mut self, slot: (ServiceId, Slot), node: NodeId) {
         if let Some(known) = self.backups.get_mut(&slot) {
             Arc::make_mut(known).former_copies.insert(node);
