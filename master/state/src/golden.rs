@@ -197,7 +197,7 @@ fn commands() -> Vec<Command> {
 
 /// A state that contains every kind of object.
 fn state() -> ClusterState {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::unformed(3);
     cluster.accept(CommandKind::FormCluster {
         id: ClusterId::from_random(1),
         level: FeatureLevel::FIRST,

@@ -22,6 +22,7 @@ use crate::{
     command::{
         Actor, AgentInstanceReport, Command, CommandKind, LivenessChange, Plan, RecoveryCommand, RequestKey,
     },
+    feature_level::FeatureLevel,
     state::{AppliedCommand, ClusterState},
 };
 
@@ -137,10 +138,21 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates the nodes `n1` … `n<count>`, all Ready.
+    /// Creates the nodes `n1` … `n<count>`, all Ready. The state has the lowest level at which masters run.
     #[must_use]
     pub fn new(count: usize) -> Self {
+        Self::at(FeatureLevel::FLOOR, count)
+    }
+
+    /// Like [`Self::new`] before any level is reached, for tests of replay and migration.
+    #[must_use]
+    pub fn unformed(count: usize) -> Self {
+        Self::at(FeatureLevel::FIRST, count)
+    }
+
+    fn at(level: FeatureLevel, count: usize) -> Self {
         let mut cluster = Self { now: EPOCH, ..Self::default() };
+        cluster.state.level = level;
         for number in 1..=count {
             cluster.add_node(node(&format!("n{number}")));
         }

@@ -27,12 +27,8 @@ struct SizedCluster {
 
 impl SizedCluster {
     fn new() -> Self {
-        Self::at(FeatureLevel::FOURTH)
-    }
-
-    fn at(level: FeatureLevel) -> Self {
         let (mut cluster, id) = (Cluster::new(1), ClusterId::from_random(1));
-        cluster.accept(CommandKind::FormCluster { id, level, routed: false });
+        cluster.accept(CommandKind::FormCluster { id, level: FeatureLevel::NEWEST, routed: false });
         Self { cluster, learner: SizeLearner::default(), usage: BTreeMap::new(), hosts: BTreeMap::new() }
     }
 
@@ -280,7 +276,7 @@ fn each_oom_kill_raises_the_limit_once_up_to_the_maximum() {
 
 #[test]
 fn kills_at_one_limit_raise_it_once_and_another_limit_resets_it() {
-    let (mut world, mut spec) = (SizedCluster::at(FeatureLevel::FIFTH), replicated("web", 2));
+    let (mut world, mut spec) = (SizedCluster::new(), replicated("web", 2));
     spec.resources.limit.memory_bytes = 50 * MIB;
     let max = Resources { cpu_millis: 0, memory_bytes: GIB };
     spec.sizing = Some(Box::new(SizingPolicy { max, ..SizingPolicy::default() }));
@@ -408,7 +404,7 @@ fn a_learned_reservation_does_not_protect_a_leak() {
 
 #[test]
 fn a_learned_reservation_protects_steady_usage() {
-    let mut world = SizedCluster::at(FeatureLevel::FIFTH);
+    let mut world = SizedCluster::new();
     let db = world.add("db", 1, (10, 2_000));
     world.change(db, |spec| spec.sizing = Some(Box::default()));
     for mib in [2_000, 4_000] {

@@ -59,7 +59,7 @@ fn busy() -> (Cluster, InstanceCounters) {
     let mut cluster = Cluster::new(3);
     cluster.accept(CommandKind::FormCluster {
         id: ClusterId::from_random(1),
-        level: FeatureLevel::FIRST,
+        level: FeatureLevel::FLOOR,
         routed: false,
     });
     let mut web = testing::publishing(
@@ -74,7 +74,7 @@ fn busy() -> (Cluster, InstanceCounters) {
     web.backup =
         Some(Box::new(BackupPolicy { cron: "@hourly".to_owned(), method, ..BackupPolicy::default() }));
     let web = cluster.create(web);
-    for (slot, at) in [(1, 1_700_010_000_000), (2, 1_700_020_000_000)] {
+    for (slot, at) in [(1, 1_699_974_000_000), (2, 1_699_984_000_000)] {
         let change = VolumeChange::BackedUp { at: Timestamp::from_unix_ms(at) };
         let (service, slot) = (web, Slot::Number(slot));
         cluster.accept(CommandKind::Volumes(VolumeCommand { service, slot, change }));
@@ -370,9 +370,9 @@ fn metric_values_are_correct() {
     let samples = samples();
     for (selector, expected) in [
         ("skein_nodes{liveness=\"ready\"}", vec![3.0]),
-        // 01:00:00, and two hours later.
-        ("skein_service_backup_last_success_timestamp_seconds{service=\"web\"}", vec![1_700_010_000.0]),
-        ("skein_service_backup_overdue_timestamp_seconds{service=\"web\"}", vec![1_700_017_200.0]),
+        // 15:00:00, and two hours later.
+        ("skein_service_backup_last_success_timestamp_seconds{service=\"web\"}", vec![1_699_974_000.0]),
+        ("skein_service_backup_overdue_timestamp_seconds{service=\"web\"}", vec![1_699_981_200.0]),
         ("skein_service_desired{service=\"web\"}", vec![2.0]),
         ("kube_deployment_spec_replicas{deployment=\"web\"}", vec![2.0]),
         ("kube_daemonset_status_number_ready", vec![3.0]),

@@ -28,7 +28,7 @@ use crate::{
 const FIRST: Slot = Slot::Number(1);
 
 pub fn cluster_at(level: FeatureLevel) -> Cluster {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::unformed(3);
     cluster.accept(CommandKind::RaiseLevel { level });
     cluster
 }

@@ -85,7 +85,7 @@ impl Test {
     }
 
     fn at(level: FeatureLevel) -> Self {
-        let mut cluster = Cluster::new(2);
+        let mut cluster = Cluster::unformed(2);
         let id = ClusterId::from_random(1);
         cluster.accept(CommandKind::FormCluster { id, level, routed: false });
         Self { cluster, judge: DeploymentJudge::default(), runs: Vec::new() }

@@ -181,7 +181,8 @@ fn instances_of_a_lost_node_are_replaced_in_one_plan() {
     let node = cluster.node("n1");
     cluster.judge(node, Liveness::Down);
     let plan = cluster.plan().plan;
-    assert!(matches!(&plan.desire[..], [DesiredChange { desired: DesiredState::Remove, lost: true, .. }]));
+    // The state machine stops the lost instance once it is replaced.
+    assert!(matches!(&plan.desire[..], [DesiredChange { desired: DesiredState::Run, lost: true, .. }]));
     assert_eq!(plan.create.len(), 1);
     assert_eq!(plan.create[0].placed.as_ref().map(|(node, _)| *node), Some(cluster.node("n2")));
     assert_eq!(settled(&mut cluster, service), ["web.1@n2 Ready", "web.2@n2 Ready"]);

@@ -33,7 +33,7 @@ struct Site {
 impl Site {
     fn new(specs: impl IntoIterator<Item = ServiceSpec>) -> Self {
         let mut cluster = Cluster::new(3);
-        cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
+        cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
         specs.into_iter().for_each(|spec| _ = cluster.create(spec));
         cluster.settle();
         let nodes = ["n1", "n2", "n3"].map(|name| cluster.node(name));

@@ -520,7 +520,7 @@ mod tests {
     #[test]
     fn names_and_removals_are_recorded_only_from_the_third_level() {
         for (level, is_strict) in [(FeatureLevel::SECOND, false), (FeatureLevel::THIRD, true)] {
-            let mut cluster = Cluster::new(1);
+            let mut cluster = Cluster::unformed(1);
             cluster.state.level = level;
             let id = cluster.node("n1");
             let create = token(&cluster, TOKEN, TokenKind::Node { uses_left: None, name: "n1".to_owned() });
@@ -539,7 +539,7 @@ mod tests {
     #[test]
     fn the_key_of_a_removed_node_is_recorded_until_it_joins_again() {
         for (level, is_recorded) in [(FeatureLevel::SIXTH, false), (FeatureLevel::SEVENTH, true)] {
-            let mut cluster = Cluster::new(1);
+            let mut cluster = Cluster::unformed(1);
             cluster.state.level = level;
             let id = cluster.node("n1");
             let join = |cluster: &mut Cluster| {
@@ -560,7 +560,8 @@ mod tests {
 
     #[test]
     fn the_password_of_the_volume_backups_is_in_use() {
-        let (mut cluster, mut config) = (Cluster::new(1), skein_common::cluster::ClusterConfig::default());
+        let (mut cluster, mut config) =
+            (Cluster::unformed(1), skein_common::cluster::ClusterConfig::default());
         cluster.state.level = crate::FeatureLevel::FIFTH;
         config.volume_backups.location = Some("/backup".to_owned());
         config.volume_backups.password_secret = Some("shop_db".to_owned());

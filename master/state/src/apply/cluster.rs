@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn feature_level_never_decreases() {
-        let mut cluster = Cluster::new(0);
+        let mut cluster = Cluster::unformed(0);
         for (level, expected) in [
             (FeatureLevel::FIRST, 1),
             (FeatureLevel::SECOND, 2),
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn only_a_new_cluster_fails_on_unhealthy_dependencies() {
         for (level, expected) in [(FeatureLevel::SIXTH, None), (FeatureLevel::SEVENTH, Some(true))] {
-            let (mut cluster, id) = (Cluster::new(0), ClusterId::from_random(1));
+            let (mut cluster, id) = (Cluster::unformed(0), ClusterId::from_random(1));
             cluster.accept(CommandKind::FormCluster { id, level, routed: false });
             cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::SEVENTH });
             // As from a client that does not know the setting.

@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_run_does_not_end_before_it_has_considered_a_new_node() {
-        let (mut cluster, mut config) = (Cluster::new(1), ClusterConfig::default());
+        let (mut cluster, mut config) = (Cluster::unformed(1), ClusterConfig::default());
         config.scheduling.rebalance.enabled = Some(true);
         cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
         cluster.accept(CommandKind::ConfigureCluster { expected: None, config: config.into() });

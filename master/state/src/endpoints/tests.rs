@@ -348,7 +348,7 @@ fn only_a_new_service_or_its_setting_reveals_client_addresses() {
 fn only_a_new_cluster_stores_route_keys_on_disk() {
     use crate::FeatureLevel;
     for (level, expected) in [(FeatureLevel::FIFTH, false), (FeatureLevel::SIXTH, true)] {
-        let (mut cluster, id) = (Cluster::new(0), skein_common::ClusterId::from_random(1));
+        let (mut cluster, id) = (Cluster::unformed(0), skein_common::ClusterId::from_random(1));
         cluster.accept(CommandKind::FormCluster { id, level, routed: false });
         cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::SIXTH });
         // As from a client that does not know the setting.

@@ -126,7 +126,7 @@ fn kinds() -> Vec<CommandKind> {
 }
 
 fn state() -> ClusterState {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     kinds().into_iter().take(3).for_each(|kind| drop(cluster.accept(kind)));
     cluster.state
 }
@@ -146,7 +146,7 @@ fn commands_load() {
 fn unconfirmed_notifications_load() {
     let mut pass = pass();
     pass.sent.iter_mut().for_each(|sent| sent.unsure.clone_from(&sent.firing));
-    let mut cluster = Cluster::new(0);
+    let mut cluster = Cluster::unformed(0);
     cluster.accept(CommandKind::Alerts(pass.clone()));
     let expected = (pass, AlertingState::clone(cluster.state.alerts()));
     let bytes = golden("alert_doubts", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));

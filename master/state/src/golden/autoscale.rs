@@ -79,7 +79,7 @@ busy: [].into(),
 }
 
 fn state() -> ClusterState {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     let mut spec = replicated("web", 2);
     spec.autoscale = Some(Box::new(AutoscalePolicy::new(9).with(AutoscaleMetric::Requests, 10)));
     let id = cluster.create(spec);

@@ -57,7 +57,7 @@ fn commands_load() {
 
 #[test]
 fn state_loads() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     cluster.accept(CommandKind::FormCluster {
         id: ClusterId::from_random(1),
         level: FeatureLevel::FOURTH,

@@ -48,7 +48,7 @@ fn commands_load() {
 
 #[test]
 fn a_state_with_an_open_recovery_loads() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     cluster.accept(commands().remove(0).kind);
     let bytes = golden("recovery_state", 1, &skein_msgpack::to_vec(&cluster.state).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");

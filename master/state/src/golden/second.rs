@@ -126,7 +126,7 @@ fn commands() -> Vec<Command> {
 
 /// A state in the middle of a rollout and of a job.
 fn state() -> ClusterState {
-    let mut cluster = Cluster::new(0);
+    let mut cluster = Cluster::unformed(0);
     for name in ["n1", "n2"] {
         let mut description = node(name);
         description.labels = [("zone".to_owned(), "a".to_owned())].into();

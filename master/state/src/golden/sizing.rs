@@ -22,7 +22,7 @@ use crate::{
 #[test]
 fn commands_and_state_load() {
     let size = Resources { cpu_millis: 100, memory_bytes: GIB };
-    let (mut cluster, mut spec) = (Cluster::new(1), replicated("web", 2));
+    let (mut cluster, mut spec) = (Cluster::unformed(1), replicated("web", 2));
     spec.sizing = Some(Box::new(SizingPolicy { min: size, max: size.percent(400) }));
     spec.resources.limit.memory_bytes = GIB;
     let service = cluster.create(spec);

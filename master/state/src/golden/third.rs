@@ -53,7 +53,7 @@ fn commands() -> Vec<Command> {
 
 /// A state in the middle of a move.
 fn state() -> ClusterState {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     cluster.create(replicated("web", 2));
     cluster.settle();
     let mut config = config();

@@ -54,7 +54,7 @@ fn commands(service: ServiceId, changes: Vec<VolumeChange>) -> Vec<Command> {
 }
 
 fn state() -> ClusterState {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     let service = cluster.create(replicated("db", 1));
     commands(service, changes()).into_iter().for_each(|command| drop(cluster.accept(command.kind)));
     cluster.state
@@ -145,7 +145,7 @@ fn task_updates(service: ServiceId, node: NodeId) -> Vec<CommandKind> {
 
 #[test]
 fn tasks_load() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     let updates = task_updates(cluster.create(replicated("db", 1)), cluster.node("n1"));
     let expected: Vec<_> = updates.into_iter().map(|kind| Command::by(Actor::User, kind)).collect();
     let bytes = golden("volume_commands", 3, &skein_msgpack::to_vec(&expected).expect("encodes"));
@@ -159,7 +159,7 @@ fn tasks_load() {
 #[test]
 fn operations_load() {
     use OperationState::{Canceled, Failed, Running, Skipped, Succeeded, Waiting};
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     let (service, node, text) = (ServiceId::from_random(31), cluster.node("n1"), || "text".to_owned());
     let backup = Some(BackupSource { id: text(), created_at: Some(EPOCH), volumes: vec![text()] });
     let step = |state| OperationStep {

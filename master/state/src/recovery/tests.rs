@@ -350,7 +350,7 @@ fn database(name: &str) -> ServiceSpec {
 }
 
 fn with_database() -> (Cluster, ServiceId) {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     cluster.state.level = FeatureLevel::FIFTH;
     let db = cluster.create(database("db"));
     cluster.settle();
@@ -437,7 +437,7 @@ fn compare(restored: &Cluster, held: &[HeldInstance]) -> RecoveryComparison {
 #[test]
 fn stopped_replicas_follow_volumes_that_moved_after_the_backup() {
     for is_running in [true, false] {
-        let mut backup = Cluster::new(1);
+        let mut backup = Cluster::unformed(1);
         backup.state.level = FeatureLevel::FIFTH;
         let specs = [mounting("db", &["a"]), mounting("tool", &["a"]), mounting("both", &["a", "b"])];
         let services = specs.map(|spec| backup.create(spec));
@@ -469,7 +469,7 @@ fn stopped_replicas_follow_volumes_that_moved_after_the_backup() {
 
 #[test]
 fn an_adopted_instance_keeps_its_anonymous_volumes_and_its_age() {
-    let mut backup = Cluster::new(1);
+    let mut backup = Cluster::unformed(1);
     backup.state.level = FeatureLevel::FIFTH;
     let mut now = backup.clone();
     let first = now.create(replicated("db", 1));
@@ -530,7 +530,7 @@ fn a_reverted_secret_or_label_requires_confirmation() {
             cluster_key: None,
         }));
     };
-    let (mut backup, mut spec) = (Cluster::new(1), replicated("db", 1));
+    let (mut backup, mut spec) = (Cluster::unformed(1), replicated("db", 1));
     backup.state.level = FeatureLevel::FIFTH;
     set_secret(&mut backup, 1);
     let (config, target) = ("password".to_owned(), String::new());
@@ -555,7 +555,7 @@ fn a_reverted_secret_or_label_requires_confirmation() {
 #[test]
 fn a_single_attempt_is_not_repeated_unless_a_node_still_runs_it() {
     for (is_held, is_rebuilt) in [(true, false), (false, false), (false, true)] {
-        let (mut backup, mut spec) = (Cluster::new(1), replicated("bill", 1));
+        let (mut backup, mut spec) = (Cluster::unformed(1), replicated("bill", 1));
         backup.state.level = FeatureLevel::FIFTH;
         spec.mode = ServiceMode::Job { completions: 1, parallelism: 0 };
         (spec.restart.condition, spec.job.backoff_limit) = (RestartCondition::None, 0);
@@ -574,7 +574,7 @@ fn a_single_attempt_is_not_repeated_unless_a_node_still_runs_it() {
 #[test]
 fn a_single_attempt_does_not_repeat_the_slot_of_a_removed_node() {
     for (parallelism, is_removed, fails) in [(0, true, true), (0, false, false), (1, true, false)] {
-        let (mut backup, mut spec) = (Cluster::new(2), replicated("bill", 1));
+        let (mut backup, mut spec) = (Cluster::unformed(2), replicated("bill", 1));
         backup.state.level = FeatureLevel::FIFTH;
         spec.mode = ServiceMode::Job { completions: 2, parallelism };
         (spec.restart.condition, spec.job.backoff_limit) = (RestartCondition::None, 0);
@@ -610,7 +610,7 @@ fn the_data_of_an_unknown_stopped_container_requires_confirmation() {
 
 #[test]
 fn a_rebuild_holds_a_service_that_got_its_volume_after_the_backup() {
-    let mut backup = Cluster::new(1);
+    let mut backup = Cluster::unformed(1);
     backup.state.level = FeatureLevel::FIFTH;
     let db = backup.create(replicated("db", 1));
     backup.settle();

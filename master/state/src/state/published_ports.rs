@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_stopped_service_keeps_its_port_during_an_upgrade() {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = Cluster::unformed(1);
         cluster.state.level = FeatureLevel::FIFTH;
         stopped(&mut cluster, "web");
         let create =

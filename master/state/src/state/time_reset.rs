@@ -291,7 +291,7 @@ mod tests {
     const MONTH: Duration = Duration::from_hours(720);
 
     fn a_month_ahead(level: FeatureLevel) -> Cluster {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = Cluster::unformed(1);
         cluster.state.level = level;
         cluster.pass(MONTH);
         cluster.create(spec("web"));
@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn a_run_that_a_wrong_clock_started_early_is_not_repeated() {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = Cluster::unformed(1);
         cluster.state.level = FeatureLevel::FIFTH;
         let owner = cluster.create(spec("report"));
         edit_shared(&mut cluster.state.services, |one| {

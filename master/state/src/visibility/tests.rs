@@ -19,7 +19,7 @@ fn user() -> Arc<User> {
 }
 
 fn two_stacks(level: FeatureLevel) -> (Cluster, [ServiceId; 2], ReadScope) {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::unformed(1);
     cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level, routed: false });
     let ids = ["shop", "bank"].map(|stack| {
         let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();

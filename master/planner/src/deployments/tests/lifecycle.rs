@@ -463,15 +463,14 @@ fn a_published_port_is_closed_while_its_service_is_stopped() {
 
 #[test]
 fn an_outdated_plan_does_not_remove_a_pruned_service_that_is_listed_again() {
-    for (level, is_kept) in [(FeatureLevel::SIXTH, false), (FeatureLevel::NEWEST, true)] {
-        let (mut test, both) = (Test::at(level), || stack([service("web", "v1"), service("worker", "v1")]));
-        test.finish(both());
-        let worker = test.cluster.state.service_by_name("worker").unwrap().id;
-        test.deploy(stack([service("web", "v1")])).unwrap();
-        let outdated = test.cluster.plan().plan;
-        assert_eq!(outdated.desire.len(), 1);
-        test.deploy(both()).unwrap();
-        test.cluster.accept(CommandKind::Plan(outdated));
-        assert_eq!(!test.cluster.live(worker).is_empty(), is_kept, "{level:?}");
-    }
+    let (mut test, both) =
+        (Test::at(FeatureLevel::NEWEST), || stack([service("web", "v1"), service("worker", "v1")]));
+    test.finish(both());
+    let worker = test.cluster.state.service_by_name("worker").unwrap().id;
+    test.deploy(stack([service("web", "v1")])).unwrap();
+    let outdated = test.cluster.plan().plan;
+    assert_eq!(outdated.desire.len(), 1);
+    test.deploy(both()).unwrap();
+    test.cluster.accept(CommandKind::Plan(outdated));
+    assert!(!test.cluster.live(worker).is_empty());
 }

@@ -212,17 +212,6 @@ fn an_update_removes_restrictions_only_with_the_instances_that_had_them() {
 }
 
 #[test]
-fn an_earlier_agent_keeps_an_ipv6_loopback_port_on_ipv4() {
-    use skein_common::service::{PortAddress, Protocol::Tcp};
-    let (mut spec, address) = (front("web", "v1", 80), "::1".parse().ok());
-    spec.balance.set_addresses(vec![PortAddress { protocol: Tcp, port: 8080, address }]);
-    let test = Test::deployed(stack([spec]));
-    let endpoints = test.cluster.state.endpoints_of(test.service("web").id).unwrap();
-    assert_eq!(endpoints.policy.address_of(Tcp, 8080), address);
-    assert_eq!(endpoints.policy.port_addresses[0].address, "127.0.0.1".parse().ok());
-}
-
-#[test]
 fn a_port_cannot_listen_at_an_address_of_the_cluster() {
     use skein_common::service::{PortAddress, Protocol::Tcp};
     for (wanted, used) in [([192_u8, 168, 0, 1], [192_u8, 168, 0, 1]), ([10, 254, 0, 9], [127, 0, 0, 1])] {

@@ -20,7 +20,7 @@ use crate::testing::global;
 /// One permanent node, and a pool that has reached its minimum.
 fn started(spec: PoolSpec) -> (PoolTestCluster, PoolId) {
     let mut test = PoolTestCluster::new(1);
-    test.cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
+    test.cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
     let id = test.add(spec);
     test.run(1);
     (test, id)
@@ -173,7 +173,7 @@ fn one_machine_shows_that_the_template_is_wrong() {
 #[test]
 fn machines_without_a_network_suspend_the_pool() {
     let mut test = PoolTestCluster { cluster: Cluster::routed(0), ..PoolTestCluster::new(0) };
-    test.cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
+    test.cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
     let id = test.add(pool("burst", 0, 9));
     test.cluster.create(big("web", 3));
     test.run(50);

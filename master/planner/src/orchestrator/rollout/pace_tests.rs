@@ -30,7 +30,7 @@ struct Test {
 
 impl Test {
     fn new(spec: ServiceSpec, level: FeatureLevel, listened: Option<&[u16]>) -> Self {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = Cluster::unformed(1);
         cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level, routed: false });
         let id = cluster.create(spec.clone());
         cluster.settle();

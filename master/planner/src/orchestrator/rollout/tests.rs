@@ -280,7 +280,7 @@ fn pause_survives_a_plan_that_was_computed_before_it() {
     for (level, phase) in
         [(FeatureLevel::SECOND, RolloutPhase::AwaitingPromotion), (FeatureLevel::THIRD, RolloutPhase::Paused)]
     {
-        let mut cluster = Cluster::new(2);
+        let mut cluster = Cluster::unformed(2);
         cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level, routed: false });
         let service =
             updated(&mut cluster, rolling(4, UpdatePolicy { canary: 1, ..UpdatePolicy::default() }));

@@ -236,7 +236,7 @@ fn each_step_of_a_deployer_needs_the_current_permissions() {
         .push(Dependency { service: "shop_db".to_owned(), condition: DependencyCondition::Started });
     let ann = |role, stack: &str| {
         let (name, stacks) = ("ann".to_owned(), [stack.to_owned()].into());
-        Arc::new(User { name, role, stacks, privileges: BTreeSet::new(), restricted: false })
+        Arc::new(User { name, role, stacks, privileges: BTreeSet::new(), restricted: role == Role::Viewer })
     };
     for (later, expected) in [
         (ann(Role::Deployer, "shop"), "Running: shop_db.1 Succeeded, shop_app.1 Running"),

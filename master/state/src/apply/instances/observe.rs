@@ -240,7 +240,7 @@ mod tests {
             (InstanceCause::OutOfMemory, "killed", Some(InstanceCause::OutOfMemory)),
             (InstanceCause::Other, "out of memory (exit code 137)", None),
         ] {
-            let mut cluster = Cluster::new(1);
+            let mut cluster = Cluster::unformed(1);
             let (id, level) = (ClusterId::from_random(1), FeatureLevel::NEWEST);
             cluster.accept(CommandKind::FormCluster { id, level, routed: false });
             let service = cluster.create(spec("web"));

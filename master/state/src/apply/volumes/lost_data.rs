@@ -255,7 +255,7 @@ mod tests {
     }
 
     fn running<const N: usize>(level: FeatureLevel, specs: [ServiceSpec; N]) -> (Cluster, [ServiceId; N]) {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = Cluster::unformed(1);
         cluster.state.level = level;
         let services = specs.map(|spec| cluster.create(spec));
         cluster.settle();
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn one_of_several_replicas_is_replaced_only_while_another_runs() {
         for is_other_lost in [false, true] {
-            let mut cluster = Cluster::new(2);
+            let mut cluster = Cluster::unformed(2);
             cluster.state.level = FeatureLevel::FIFTH;
             let db = cluster.create(with_backups(replicated("db", 2)));
             cluster.settle();

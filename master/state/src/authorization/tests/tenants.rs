@@ -96,7 +96,7 @@ pub fn labels(stack: &str) -> BTreeMap<String, String> {
 
 impl Cluster {
     pub(super) fn with_deployer(level: FeatureLevel) -> Self {
-        let mut cluster = Self::new(2);
+        let mut cluster = Self::unformed(2);
         cluster.accept(CommandKind::RaiseLevel { level });
         let Caller::User(user) = caller(Role::Deployer) else { unreachable!() };
         cluster.accept(CommandKind::Access(AccessCommand::SetUser { user }));

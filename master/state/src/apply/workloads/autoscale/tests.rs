@@ -121,7 +121,7 @@ fn removing_the_policy_of_a_sleeping_service_starts_it() {
     for (level, gone, expected) in
         [(FeatureLevel::FIFTH, None, 2), (FeatureLevel::FIFTH, Some(off), 2), (FeatureLevel::FOURTH, None, 0)]
     {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = Cluster::unformed(1);
         cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level, routed: false });
         let id = cluster.create(scaled(2, Some(policy(0, 9))));
         decide(&mut cluster, id, 2, 0);

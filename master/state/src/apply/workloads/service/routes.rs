@@ -210,7 +210,7 @@ mod tests {
             (FeatureLevel::FIFTH, deployer, false),
             (FeatureLevel::FOURTH, Actor::User, false),
         ] {
-            let mut cluster = Cluster::new(1);
+            let mut cluster = Cluster::unformed(1);
             cluster.state.level = level;
             let mut spec = routed("a", None, &[("a", 80, false)]);
             let id = cluster.create(spec.clone());
