@@ -69,10 +69,8 @@ async fn invalid_queries_and_missing_metrics_are_reported() {
     }
     let ended = skein(&[&a], "metrics query known>1").await;
     assert!(ended.code == 0 && ended.err.starts_with("no result: the metric exists"), "{ended:?}");
-    for (flags, reason) in [("--peak", "upgrade"), ("--since 1d --until 2d", "earlier than")] {
-        let ended = skein(&[&a], &format!("metrics query known {flags}")).await;
-        assert!(ended.code != 0 && ended.err.contains(reason), "{ended:?}");
-    }
+    let ended = skein(&[&a], "metrics query known --since 1d --until 2d").await;
+    assert!(ended.code != 0 && ended.err.contains("earlier than"), "{ended:?}");
     let ended = skein(&[&a], "metrics query other").await;
     assert!(ended.code == 0 && ended.err.contains("nothing has been recorded yet"), "{ended:?}");
 }

@@ -87,7 +87,7 @@ async fn utf16_is_accepted_and_unreadable_files_are_reported() {
         fs::write(folder.path().join("series.csv"), series).unwrap();
         simulate(&folder, AUTOSCALE).await
     };
-    let utf16: Vec<u8> = SERIES.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> = format!("\u{feff}{SERIES}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let (plain, wide) = (with(SERIES.as_bytes()).await, with(&utf16).await);
     assert_eq!((plain.code, &plain), (0, &wide));
     let latin = with(b"t,v\n2026,caf\xe9\n").await;

@@ -142,10 +142,10 @@ async fn update_applies_to_the_latest_spec() {
     let a = serve("a", &world).await;
     let conflict = status(Code::Aborted, "ETAG_MISMATCH", "it has changed");
     world.lock().unwrap().refusals.entry("update_service").or_default().push_back(conflict);
-    let ended = skein(&[&a], "service update shop_web --image nginx:2 --env A=1 --detach").await;
+    let ended = skein(&[&a], "service update shop_web --image nginx@sha256:2 --env A=1 --detach").await;
     assert_eq!((ended.code, ended.out.as_str()), (0, "shop_web updated\n"), "{}", ended.err);
     let world = world.lock().unwrap();
     assert_eq!(world.keys("update_service"), ["id-shop_web etag 7", "id-shop_web etag 7"]);
     let container = world.services["shop_web"].spec.clone().unwrap().container.unwrap();
-    assert_eq!((container.image.as_str(), container.environment["A"].as_str()), ("nginx:2", "1"));
+    assert_eq!((container.image.as_str(), container.environment["A"].as_str()), ("nginx@sha256:2", "1"));
 }

@@ -480,10 +480,13 @@ async fn draining_a_node_moves_its_instances() {
     };
     let node = cluster.nodes(0).update_node(drain).await.unwrap().into_inner().node.unwrap();
     assert_eq!(node.availability(), v1::Availability::Drained);
-    let (_, desired) = first.assigned().await;
-    assert!(desired > DesiredState::Run);
-    first.report(&[report(id, 1, InstancePhase::Stopped)]).await;
-    let (replacement, desired) = second.assigned().await;
+    let stop = async {
+        let (_, desired) = first.assigned().await;
+        assert!(desired > DesiredState::Run);
+        first.report(&[report(id, 1, InstancePhase::Stopped)]).await;
+    };
+    // The second agent must respond meanwhile, because the drain waits until it has pulled the image.
+    let ((), (replacement, desired)) = tokio::join!(stop, second.assigned());
     assert_ne!(replacement, id);
     assert_eq!(desired, DesiredState::Run);
     let gone = NodeId::from_random(2).to_string();

@@ -195,7 +195,7 @@ fn a_service_does_not_switch_to_the_result_of_another_build() {
 #[test]
 fn a_setting_that_a_stored_spec_lacks_does_not_upgrade_its_image() {
     let read =
-        stack("services: { db: { image: postgres, volumes: ['/srv/db:/data'], tmpfs: ['/run:exec'] } }");
+        project("services: { db: { image: postgres, volumes: ['/srv/db:/data'], tmpfs: ['/run:exec'] } }");
     let spec = &read.services[0].spec;
     let mut stored = spec.clone();
     stored.container.mounts.iter_mut().for_each(|mount| mount.options.tmpfs_flags.clear());

@@ -14,7 +14,7 @@ use skein_master_consensus::store::Store;
 use skein_master_planner::testing::{node, tunnel};
 use skein_master_state::{
     Command, CommandKind,
-    command::{Actor, LivenessChange},
+    command::Actor,
     storage::volume_backups::{VolumeChange, VolumeCommand},
     workloads::images::{ImageCommand, ImageSpec},
 };
@@ -90,7 +90,11 @@ pub struct Fixture {
 
 impl Fixture {
     pub async fn start() -> Self {
-        let mut cluster = SecuredCluster::start_with(|config| config.forms_routed = true).await;
+        let mut cluster = SecuredCluster::start_with(|config| {
+            config.forms_routed = true;
+            config.liveness.heartbeat = Duration::from_secs(2);
+        })
+        .await;
         cluster.add().await;
         let admin = cluster.channel(0, &cluster.user("admin", v1::Role::Admin, &[]).await);
         let fixture = Self { cluster, admin };
@@ -202,9 +206,10 @@ impl Fixture {
     /// Loses `n2` with a volume of each tenant, whose deployer then starts a restore. It fails for lack of a backup.
     pub async fn restore_lost_node(&self) {
         let node = self.register(2, "n2").await;
-        let drawn_from = self.store().snapshot().node(node).unwrap().modified_revision;
-        let verdict = LivenessChange { node, liveness: Liveness::Down, reason: String::new(), drawn_from };
-        self.commit(CommandKind::JudgeNodes { verdicts: vec![verdict] }).await;
+        until("the loss of n2", async || {
+            (self.store().snapshot().node(node)?.liveness == Liveness::Down).then_some(())
+        })
+        .await;
         for tenant in [OWN, FOREIGN] {
             let service =
                 self.store().snapshot().service_by_name(&format!("{}-pending", tenant.name())).unwrap().id;

@@ -136,11 +136,10 @@ async fn the_next_up_closes_the_ports_that_an_earlier_release_left_open() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_up_drops_the_affinity_of_volumes_from_and_keeps_the_volume() -> Result<()> {
-    let (shop, volumes) = (Shop::up("data: { image: 'a:1' }").await?, tempfile::tempdir()?);
-    shop.cluster.engine("n1")?.keep_volumes_in(volumes.path());
+    let shop = Shop::up("data: { image: 'a:1' }").await?;
     shop.write("data: { image: 'a:1', volumes: [/v] }, app: { image: 'a:1', volumes_from: [data] }")?;
     shop.succeeds("compose up -d").await?;
-    let before = shop.succeeds("volume ls -o name").await?;
+
     let affinity = Affinity {
         service: "shop_data".to_owned(),
         key: TopologyKey::Node,
@@ -149,6 +148,8 @@ async fn the_next_up_drops_the_affinity_of_volumes_from_and_keeps_the_volume() -
     };
     let earlier = |spec: &mut ServiceSpec| spec.placement.affinities.push(affinity);
     shop.assert_read_as_written(&["compose.yaml"], earlier, &["placement"]).await?;
-    assert!(!before.is_empty() && shop.succeeds("volume ls -o name").await? == before, "{before}");
+    let (app, data) =
+        (shop.spec(APP).await?.container.mounts, shop.spec("shop_data").await?.container.mounts);
+    assert!(!app[0].source.is_empty() && app[0].source == data[0].source, "{app:?} {data:?}");
     shop.cluster.stop().await
 }
