@@ -190,6 +190,17 @@ async fn a_fourth_master_joins_and_the_leader_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_removed_leader_of_two_masters_stops_leading() {
+    let mut cluster = StoreTestCluster::start(2).await;
+    let leader = cluster.leader().await;
+    let other = 1 - leader;
+    cluster.store(other).remove_master(&cluster.name(leader)).await.unwrap();
+    let leads = |node| cluster.store(node).leadership().borrow().is_self;
+    retry_until_some("only the other leads", async || (leads(other) && !leads(leader)).then_some(())).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_master_must_support_the_cluster_level() {
     let earlier = |options: &mut StoreOptions| {
         if options.me.name == "m2" {

@@ -172,6 +172,8 @@ pub async fn servers_are_drained_and_retired_without_losing_a_write() -> Result<
     let other = cluster.agents.iter().find(|agent| agent.name() != first).context("another node")?;
     let plan = other.machine.run(&format!("skein node retire {first} </dev/null")).await?;
     ensure!(plan.contains("move the data of shop") && plan.contains("remove the master"), "{plan}");
+    let again = other.machine.run(&format!("skein node retire {first} </dev/null")).await?;
+    ensure!(again.contains(&format!("{first} retired")), "{again}");
     let members = other.machine.run("skein node ls -q; skein cluster status -o json").await?;
     ensure!(!members.contains(&first) && members.matches("clusterAddress").count() == 2, "{members}");
     let retired = cluster.node(&first)?;

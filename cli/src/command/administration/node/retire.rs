@@ -54,7 +54,18 @@ pub struct RetireArgs {
 }
 
 pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
-    let node = app.api.node(&args.node).await?;
+    let node = match app.api.node(&args.node).await {
+        Err(failure) if failure.is_not_found() && !args.dry_run => {
+            // The masters may have removed it since an earlier command was interrupted.
+            let operations = app.api.operations().await?;
+            return finish(
+                app,
+                operations.into_iter().find(|one| has_removed(one, &args.node)).ok_or(failure)?,
+            )
+            .await;
+        }
+        node => node?,
+    };
     let own = name(&node);
     let request = RetireNodeRequest {
         node: node.id.clone(),
@@ -77,7 +88,17 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
         app.on_interrupt("the retirement may have started; next: skein operation ls".to_owned());
         operation = app.api.retire_node(request).await?;
     }
-    let id = operation.id.clone();
+    finish(app, operation).await
+}
+
+fn has_removed(operation: &Operation, node: &str) -> bool {
+    let removal = step_of(operation, OperationStepKind::RemoveNode);
+    operation.target == node && removal.is_some_and(|step| step.state() == OperationState::Succeeded)
+}
+
+/// Follows a retirement that has started, and reports its result.
+async fn finish(app: &App, operation: Operation) -> Result<(), Failure> {
+    let (id, own) = (operation.id.clone(), &operation.target.clone());
     let next = format!(
         "the masters continue to retire {own}; next: skein operation inspect {id}, or skein operation cancel {id}"
     );

@@ -158,3 +158,14 @@ fn what_would_stop_it_halfway_is_rejected() {
     leader.0.judge(node, Liveness::Down);
     assert!(problem(&leader, MASTER).contains("it is not up"));
 }
+
+#[test]
+fn a_service_that_no_other_node_may_run_prevents_it() {
+    for (constraint, is_rejected) in [("node.hostname == n1", true), ("node.hostname != other", false)] {
+        let (mut leader, mut spec) = (Leader::new(), replicated("web", 1));
+        spec.placement.constraints.push(constraint.parse().unwrap());
+        let web = leader.deploy(spec);
+        let result = leader.plan_retirement(leader.runs_on(web).unwrap(), MASTER);
+        assert_eq!(result.is_err_and(|why| why.contains("web exclude every other node")), is_rejected);
+    }
+}
