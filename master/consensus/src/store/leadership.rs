@@ -117,8 +117,9 @@ impl Observer {
         let lease = Duration::from_millis(self.timing.adapted_to(self.peers.cluster_round_trip()).lease_ms());
         let is_self = metrics.current_leader == Some(metrics.id);
         let alive = if is_self {
+            // A leader that has removed itself never hears of its successor, which may be the only voter.
             metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < lease)
-                || metrics.membership_config.voter_ids().count() == 1
+                || metrics.membership_config.voter_ids().eq([metrics.id])
         } else {
             // Allow one heartbeat more than the time after which the leader would be deposed.
             self.contact.heard_within(lease + Duration::from_millis(self.timing.heartbeat_ms))

@@ -7,6 +7,8 @@
 
 mod steps;
 
+use std::sync::Arc;
+
 use skein_common::{
     NodeId, OperationId,
     cluster::entry_point::PUBLIC_ADDRESS_LABEL,
@@ -15,7 +17,7 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataNeed, entry_point::entry_obstacle},
+    state::{DataKind, DataNeed, Service, entry_point::entry_obstacle},
     storage::operations::{
         NodeDrain, NodeRetirement, Operation, OperationKind, OperationState, OperationStep, RetirementStep,
         StepWork,
@@ -139,6 +141,12 @@ fn check_node(state: &ClusterState, node: &Node) -> Result<(), String> {
             data.source, data.owner
         ));
     }
+    if let Some(service) = confined_service(state, node.id) {
+        return Err(format!(
+            "the placement constraints of {} exclude every other node: change them and deploy, or stop the service",
+            service.spec.name
+        ));
+    }
     // The last entry node cannot be withdrawn, so the site would keep leading to it after its removal.
     let config = &state.settings().config.entry_point;
     let is_entry_node = |node: &Node| config.provider.is_some() && !config.addresses_of(node).is_empty();
@@ -150,6 +158,20 @@ fn check_node(state: &ClusterState, node: &Node) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// A service whose replica would stop for good. A pool may add a machine for it.
+fn confined_service(state: &ClusterState, node: NodeId) -> Option<&Arc<Service>> {
+    let replicas =
+        state.instances_on(node).filter(|one| one.is_ready() && matches!(one.slot, Slot::Number(_)));
+    let others = || state.nodes().filter(|other| other.id != node);
+    replicas.filter_map(|one| state.service(one.service)).find(|service| {
+        let constraints = &service.spec.placement.constraints;
+        !constraints.is_empty()
+            && !service.spec.mode.is_job()
+            && state.pools().next().is_none()
+            && !others().any(|other| other.satisfies(constraints))
+    })
 }
 
 fn check_master(master: RetiredMaster<'_>) -> Result<(), String> {
