@@ -11,6 +11,7 @@
 //! - Checkpoints from before 0.5 have no `cause_kind` (`agent/core`).
 //! - 0.4 saved no claimed ranges, and up to 0.7 fallbacks were saved in a list of their own (`agent/network`).
 //! - The port holders of 0.5 have no claim (`agent/balancer`).
+//!
+//! See `runtime::docker::migrate` for the settings of containers.
 
-pub(crate) mod containers;
 pub(crate) mod project_files;

@@ -23,6 +23,7 @@ mod inspection;
 mod labels;
 mod lifecycle;
 mod logs;
+mod migrate;
 mod naming;
 mod network;
 mod pause;
@@ -56,7 +57,6 @@ pub use self::body::devices::DevicePaths;
 pub use self::connection::{EngineTimeouts, InvalidHost};
 pub(crate) use self::freezer::{thaw, thaw_request};
 pub use self::image::login::DockerCredentialStore;
-pub(crate) use self::network::stack_bridges::has_stack_bridge;
 use self::{
     connection::EngineConnection,
     creation::log_config::DefaultLogCache,

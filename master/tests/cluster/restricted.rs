@@ -270,9 +270,11 @@ async fn an_instance_of_another_stack_looks_like_an_unknown_one() {
 async fn operations_give_no_role_more_than_the_calls_that_they_replace() {
     let fixture = Box::pin(Fixture::start()).await;
     Box::pin(fixture.restore_lost_node()).await;
-    let user =
-        async |name, role| fixture.cluster.channel(0, &fixture.cluster.user(name, role, &[OWN.stack]).await);
-    let (deployer, operator) = (user("ann", Role::Deployer).await, user("bob", Role::Operator).await);
+    let user = async |name, role, stacks| {
+        fixture.cluster.channel(0, &fixture.cluster.user(name, role, stacks).await)
+    };
+    let (deployer, operator) =
+        (user("ann", Role::Deployer, &[OWN.stack][..]).await, user("bob", Role::Operator, &[]).await);
     fixture.register(3, "m2").await;
     let traces = Traces::of(&fixture.store().snapshot(), FOREIGN);
     for (user, name, request, expected) in [

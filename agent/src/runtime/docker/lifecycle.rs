@@ -8,11 +8,8 @@ use bollard::query_parameters::{
 use skein_common::{cause::EngineCause, instance::assignment::Assignment, signal::Signal};
 use tokio::time::{self, Instant};
 
-use super::{DockerRuntime, body, call_error::CallError, cpu_weight, view};
-use crate::{
-    migrate,
-    runtime::{ContainerRuntime as _, RuntimeError},
-};
+use super::{DockerRuntime, body, call_error::CallError, cpu_weight, migrate, view};
+use crate::runtime::{ContainerRuntime as _, RuntimeError};
 
 /// How often to check whether another removal of the same container has finished.
 const REMOVAL_POLL: Duration = Duration::from_millis(100);
@@ -92,7 +89,7 @@ impl DockerRuntime {
             let inspect = |docker: bollard::Docker| async move { docker.inspect_container(id, None).await };
             let found = self.connection.call(self.connection.limits.read, inspect).await;
             let host = found.map_err(|error| error.on_change(id))?.host_config.unwrap_or_default();
-            let Some(raise) = migrate::containers::raised_weight(host.cpu_shares, update.cpu_shares) else {
+            let Some(raise) = migrate::raised_weight(host.cpu_shares, update.cpu_shares) else {
                 return Ok(());
             };
             update = raise;

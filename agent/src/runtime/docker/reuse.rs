@@ -19,11 +19,8 @@ use bollard::{
 use tokio::task;
 
 pub(super) use self::ledger::RunLedger;
-use super::{DockerRuntime, labels, network::routed_address, sidecars::process_owner, view};
-use crate::{
-    migrate,
-    runtime::{ContainerConfig, Owner, RuntimeError},
-};
+use super::{DockerRuntime, labels, migrate, network::routed_address, sidecars::process_owner, view};
+use crate::runtime::{ContainerConfig, Owner, RuntimeError};
 
 impl DockerRuntime {
     pub(super) async fn reuse_container(
@@ -50,9 +47,9 @@ impl DockerRuntime {
         for (target, name) in volumes.filter_map(|mount| mount.target.clone().zip(mount.source.clone())) {
             config.anonymous_volumes.entry(target).or_insert(name);
         }
-        migrate::containers::bypass_links(&mut config, &mounts(present)).await;
+        migrate::bypass_links(&mut config, &mounts(present)).await;
         let (mut body, _) = Box::pin(self.request_body(owner, &config, &creator)).await?;
-        migrate::containers::keep_default_bridge(&mut body, present);
+        migrate::keep_default_bridge(&mut body, present);
         let (wanted, labels) =
             (body.host_config.clone().unwrap_or_default(), body.labels.clone().unwrap_or_default());
         let is_dead = matches!(
