@@ -134,7 +134,7 @@ async fn an_agent_before_0_7_is_rejected_and_its_node_keeps_its_instances_under_
             }
             other.beat().await;
             assert!(matches!(other.next().await.unwrap(), Message::Heartbeat(_)), "n2 has a replacement");
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await; // polls: that n2 gets no replacement
         }
         let state = cluster.master(leader).store().snapshot();
         let node = state.node_by_name("n1").unwrap();

@@ -84,7 +84,7 @@ fn files_stay_within_the_length_limit() {
 #[test]
 fn pure_cores_have_no_io_dependencies() {
     for (manifest, allowed) in [
-        // These crates are pure: pattern matching, cron expressions, compiled-in time zones and MessagePack depend only
+        // These crates are pure: pattern matching, cron expressions, compiled-in time zones and codecs depend only
         // on their arguments.
         ("common/Cargo.toml", &["croner", "imbl", "ipnet", "jiff", "regex-lite", "serde", "thiserror"][..]),
         ("common/msgpack/Cargo.toml", &["rmp", "rmp-serde", "serde"]),
@@ -115,6 +115,7 @@ fn pure_cores_have_no_io_dependencies() {
                 "skein-common",
                 "skein-master-state",
                 "skein-master-metrics",
+                "encoding_rs",
                 "granit-parser",
                 "serde_json",
                 "shlex",
