@@ -191,7 +191,7 @@ async fn a_fourth_master_joins_and_the_leader_is_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_removed_leader_of_two_masters_stops_leading() {
-    let mut cluster = StoreTestCluster::start(2).await;
+    let cluster = StoreTestCluster::start(2).await;
     let leader = cluster.leader().await;
     let other = 1 - leader;
     cluster.store(other).remove_master(&cluster.name(leader)).await.unwrap();
