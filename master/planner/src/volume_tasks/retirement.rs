@@ -141,9 +141,10 @@ fn check_node(state: &ClusterState, node: &Node) -> Result<(), String> {
             data.source, data.owner
         ));
     }
-    if let Some(service) = confined_service(state, node.id) {
+    if let Some(service) = unschedulable_service(state, node.id) {
         return Err(format!(
-            "the placement constraints of {} exclude every other node: change them and deploy, or stop the service",
+            "the placement constraints of {} exclude every other node: change them, add a matching node, or \
+             stop the service",
             service.spec.name
         ));
     }
@@ -160,8 +161,8 @@ fn check_node(state: &ClusterState, node: &Node) -> Result<(), String> {
     Ok(())
 }
 
-/// A service whose replica would stop for good. A pool may add a machine for it.
-fn confined_service(state: &ClusterState, node: NodeId) -> Option<&Arc<Service>> {
+/// A service with a ready replica on `node` that would be unschedulable without it.
+fn unschedulable_service(state: &ClusterState, node: NodeId) -> Option<&Arc<Service>> {
     let replicas =
         state.instances_on(node).filter(|one| one.is_ready() && matches!(one.slot, Slot::Number(_)));
     let others = || state.nodes().filter(|other| other.id != node);
@@ -169,7 +170,6 @@ fn confined_service(state: &ClusterState, node: NodeId) -> Option<&Arc<Service>>
         let constraints = &service.spec.placement.constraints;
         !constraints.is_empty()
             && !service.spec.mode.is_job()
-            && state.pools().next().is_none()
             && !others().any(|other| other.satisfies(constraints))
     })
 }
