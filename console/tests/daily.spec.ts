@@ -186,6 +186,7 @@ test('a secret is created, and its next version reaches the container', async ({
 test('a volume is restored, and removed once no service uses it', async ({ page }) => {
   mkdirSync(cluster.path('backups'));
   await cluster.skein('secret set volume-backup-password', cluster.write('password', 'only for tests'));
+  await cluster.skein('backup disable');
   await cluster.skein(`cluster config --set volume_backups.location=${cluster.path('backups')}`);
   await cluster.deploy('wiki', { services: { db: { ...SHELL, volumes: ['pages:/data'] } }, volumes: { pages: {} } });
   for (const content of ['good', 'corrupt']) {

@@ -8,6 +8,8 @@ home="$root/.demo"
 bin="$home/bin"
 masters=(m1 m2 m3)
 agents=(n1 n2 n3)
+# The node that is lost with its data.
+spare=n4
 stack=demo
 service=demo_web
 base_port="${SKEIN_DEMO_PORT:-7070}"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Demonstrates Skein on this machine: three masters and three agents of a secured cluster run a service from a Compose
-# file on one Docker daemon, and survive the loss of the leader, a container and an agent. Installs Docker if it is
-# missing, and compiles the binaries.
+# file on one Docker daemon, and survive the loss of the leader, a container and an agent. As root, it also restores
+# the data of a lost node. Installs Docker if it is missing, and compiles the binaries.
 #
 # Every line with a check mark was verified, and the exit code is 0 only if all checks passed. The cluster keeps
 # running, and the last lines suggest commands to try.
@@ -119,7 +119,7 @@ start_agent() {
 
 check_that_nothing_is_in_the_way() {
     local name address
-    for name in "${masters[@]}" "${agents[@]}"; do
+    for name in "${masters[@]}" "${agents[@]}" "$spare"; do
         if is_alive "$name"; then stop_with "a demo is running already ($name): make demo-down ends it"; fi
     done
     if [ -d "$home" ]; then tests/demo/down.sh >/dev/null; fi
@@ -316,6 +316,47 @@ follow_the_load() {
     skein pool rm burst >/dev/null
 }
 
+has_backup_since() {
+    json volume backups notes_db.1 | jq -e --arg since "$1" 'any(.createdAt > $since)' >/dev/null || { sleep 0.5 && false; }
+}
+is_down() { [ "$(json node inspect "$1" | jq -r .liveness)" = LIVENESS_DOWN ] || { sleep 0.2 && false; }; }
+has_note() { skein exec notes_db.1 -- /skein-sample cat /data/note 2>/dev/null | cmp -s - "$home/note"; }
+
+# All agents share one Docker daemon, so the node's containers and volume are deleted as its disk would be.
+destroy_spare_node() {
+    local id
+    id="$(json node inspect "$spare" | jq -r .id)"
+    end "$spare" KILL
+    demo_containers --all --quiet --filter "label=io.skein.node=$id" | xargs --no-run-if-empty docker rm --force >/dev/null
+    docker volume rm notes_notes >/dev/null
+    rm -rf "${home:?}/$spare/backups"
+}
+
+restore_lost_data() {
+    step "Lose a node with its data, without having configured any backups"
+    local name written
+    if [ "$(id -u)" != 0 ]; then
+        echo "   Skipped: only root can read Docker's volumes, so this cluster takes no backups."
+        return
+    fi
+    start_agent "$spare"
+    within 20 nodes_ready 4 || stop_with "the node $spare has not joined"
+    for name in "${agents[@]}"; do skein node pause "$name" >/dev/null 2>&1; done
+    run skein stack deploy -c tests/demo/data.yaml notes
+    for name in "${agents[@]}"; do skein node activate "$name" >/dev/null 2>&1; done
+    echo "order $RANDOM" >"$home/note"
+    run skein cp .demo/note notes_db.1:/data/note
+    begin
+    written="$(date --utc +%FT%T.%3NZ)"
+    verify "the volume on $spare is backed up TIME after its first write" within 90 has_backup_since "$written"
+    destroy_spare_node
+    within 60 is_down "$spare" || stop_with "the node $spare is not marked as down"
+    begin
+    run skein volume restore --node "$spare" -y
+    verify "$spare and its disk are gone: another node has the data after TIME" within 30 has_note
+    skein node rm "$spare" --force >/dev/null 2>&1
+}
+
 console_link() {
     launch console "$bin/skein" console --no-open
     for _ in $(seq 100); do grep -s -m 1 '^http://' "$home/logs/console.log" && return; sleep 0.1; done
@@ -354,6 +395,7 @@ form_cluster
 deploy
 break_parts
 follow_the_load
+restore_lost_data
 began="$start_ms"
 if [ "$failed" -gt 0 ]; then
     printf '\n%s%d of %d checks failed%s (logs in %s)\n' "$red" "$failed" "$checks" "$plain" "$home/logs"

@@ -47,9 +47,12 @@ prepare() {
 # The progress bar is read from the log. With one small test among the targets, Cargo selects the features of
 # `make test`, which then reuses this build. Huge pages reduce the compiler's page faults.
 compile() {
+    local backups=()
     [ -z "${SKEIN_BINARIES:-}" ] || return 0
+    # Only agents that run as root take backups.
+    [ "$(id -u)" != 0 ] || backups=(--bin skein-volumes)
     MALLOC_CONF=thp:always CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \
-        exec "${CARGO:-cargo}" build ${CI:+--locked} --workspace --bin skein --bin skein-master --bin skein-agent --test sample
+        exec "${CARGO:-cargo}" build ${CI:+--locked} --workspace --bin skein --bin skein-master --bin skein-agent "${backups[@]}" --test sample
 }
 
 docker_answers() { docker version >/dev/null 2>&1; }

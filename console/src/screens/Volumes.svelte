@@ -113,8 +113,8 @@
   title="Backups"
   source={hasRepository ? backups : settings}
   rows={backups.data?.backups}
-  empty={hasRepository ? 'No backups yet.' : 'No backup location is configured.'}
-  command={hasRepository ? 'skein volume backup SERVICE' : 'skein backup enable'}
+  empty={hasRepository ? 'No backups yet.' : 'Backups start with the first data. They need a cluster key, and agents that run as root.'}
+  command={hasRepository ? 'skein volume backup SERVICE' : undefined}
   columns={[
     { title: 'Replica', cell: replicaOf },
     { title: 'Taken', cell: (row) => row.createdAt },

@@ -23,6 +23,7 @@ export async function openShop(cluster: Cluster): Promise<void> {
   mkdirSync(cluster.path('backups'));
   await cluster.certificate('shop-cert', 'shop.example');
   await cluster.skein('secret set volume-backup-password', cluster.write('password', 'only for tests'));
+  await cluster.skein('backup disable');
   await cluster.skein(`cluster config --set volume_backups.location=${cluster.path('backups')}`);
   await cluster.skein('alert apply -f alerts.yaml');
   await cluster.skein('pool apply -f pools.yaml');

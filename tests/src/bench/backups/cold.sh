@@ -26,6 +26,7 @@ services:
     command: sh -c 'while sleep 0.2; do for file in /db/*; do echo $$RANDOM 1<>$$file; done; done'
     volumes: ['/srv/disk/db:/db']
 END
+skein backup disable
 skein compose up -d
 skein cluster config --set volume_backups.max_pause_seconds=60
 
