@@ -317,10 +317,10 @@ follow_the_load() {
 }
 
 has_backup_since() {
-    json volume backups notes_db.1 | jq -e --arg since "$1" 'any(.createdAt > $since)' >/dev/null || { sleep 0.5 && false; }
+    json volume backups skeindemo_db.1 | jq -e --arg since "$1" 'any(.createdAt > $since)' >/dev/null || { sleep 0.5 && false; }
 }
 is_down() { [ "$(json node inspect "$1" | jq -r .liveness)" = LIVENESS_DOWN ] || { sleep 0.2 && false; }; }
-has_note() { skein exec notes_db.1 -- /skein-sample cat /data/note 2>/dev/null | cmp -s - "$home/note"; }
+has_note() { skein exec skeindemo_db.1 -- /skein-sample cat /data/note 2>/dev/null | cmp -s - "$home/note"; }
 
 # All agents share one Docker daemon, so the node's containers and volume are deleted as its disk would be.
 destroy_spare_node() {
@@ -328,7 +328,7 @@ destroy_spare_node() {
     id="$(json node inspect "$spare" | jq -r .id)"
     end "$spare" KILL
     demo_containers --all --quiet --filter "label=io.skein.node=$id" | xargs --no-run-if-empty docker rm --force >/dev/null
-    docker volume rm notes_notes >/dev/null
+    docker volume rm skeindemo_notes >/dev/null
     rm -rf "${home:?}/$spare/backups"
 }
 
@@ -342,10 +342,10 @@ restore_lost_data() {
     start_agent "$spare"
     within 20 nodes_ready 4 || stop_with "the node $spare has not joined"
     for name in "${agents[@]}"; do skein node pause "$name" >/dev/null 2>&1; done
-    run skein stack deploy -c tests/demo/data.yaml notes
+    run skein stack deploy -c tests/demo/data.yaml skeindemo
     for name in "${agents[@]}"; do skein node activate "$name" >/dev/null 2>&1; done
     echo "order $RANDOM" >"$home/note"
-    run skein cp .demo/note notes_db.1:/data/note
+    run skein cp .demo/note skeindemo_db.1:/data/note
     begin
     written="$(date --utc +%FT%T.%3NZ)"
     verify "the volume on $spare is backed up TIME after its first write" within 90 has_backup_since "$written"
