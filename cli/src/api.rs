@@ -122,11 +122,18 @@ impl ApiClient {
     }
 
     /// Replaces the spec, unless the service has changed since `etag`.
-    pub async fn update(&self, service: &str, spec: ServiceSpec, etag: &str) -> Result<Service, Failure> {
+    pub async fn update(
+        &self,
+        service: &str,
+        spec: ServiceSpec,
+        etag: &str,
+        accept_storage_change: bool,
+    ) -> Result<Service, Failure> {
         let request = write_request!(UpdateServiceRequest {
             service: service.to_owned(),
             spec: Some(spec),
-            etag: etag.to_owned()
+            etag: etag.to_owned(),
+            accept_storage_change: accept_storage_change
         });
         call!(self, RetrySafety::Write, services.update_service(request), service)
     }

@@ -13,12 +13,11 @@ use serde::{Deserialize, Serialize};
 use super::{Mount, MountKind, ServiceSpec, Storage, labels::PROJECT_LABEL};
 use crate::Violations;
 
-/// How long an anonymous volume with data is kept after the masters have released it.
+/// How long an anonymous volume that is marked as disposable is kept after its last use.
 pub const ANONYMOUS_RETENTION: Duration = Duration::from_hours(7 * 24);
 /// How much of a project's name the shortened name of its stack keeps.
 const KEPT_NAME_BYTES: usize = 33;
-/// Longer than a network outage of 30 s and the reconnection after it.
-const DEFAULT_FAILOVER_AFTER: Duration = Duration::from_secs(45);
+
 const MAX_FAILOVER_AFTER: Duration = Duration::from_hours(365 * 24);
 const MAX_PATHS: usize = 64;
 const MAX_REPLICATED_BYTES: u64 = 4 << 40;
@@ -32,7 +31,7 @@ pub struct DataPolicy {
     pub shared: BTreeSet<String>,
     /// Mounts whose content may be lost.
     pub disposable: BTreeSet<String>,
-    /// `None` = the default.
+    /// `None` = a replica waits for the node with its data.
     pub failover_after: Option<Duration>,
     /// By the name of the volume. A volume without an entry stays as it is, so no older file can abandon its data.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -140,9 +139,10 @@ impl ServiceSpec {
     }
 
     /// How long a replica waits for a node that is down, before it leaves a bind mount or anonymous volume behind.
+    /// `None` = it never leaves them.
     #[must_use]
-    pub fn failover_after(&self) -> Duration {
-        self.data.as_ref().and_then(|policy| policy.failover_after).unwrap_or(DEFAULT_FAILOVER_AFTER)
+    pub fn failover_after(&self) -> Option<Duration> {
+        self.data.as_ref()?.failover_after
     }
 }
 

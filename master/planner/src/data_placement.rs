@@ -1,7 +1,6 @@
 //! Decides on which node a replica must run to be with its data.
 //!
-//! Invariant: a local volume binds a replica until the user releases it. A bind mount or an anonymous volume binds it
-//! only while the node is available, except that a project's only replica waits for a node that is down. Replicas with
+//! Invariant: recorded data binds a replica until a move, a restore or the user releases it. Replicas with
 //! the same number share the volumes that their services have in common. In a Compose project, all replicas share them,
 //! as they do on one machine.
 //!
@@ -23,7 +22,7 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataRecord, Service, volumes::is_dispensable},
+    state::{DataKind, DataRecord, Service},
 };
 
 const FIRST: Slot = Slot::Number(1);
@@ -50,8 +49,8 @@ pub struct Replica<'a> {
 }
 
 impl<'a> Replica<'a> {
-    /// `None` = any node will do. The sources are ordered by what ignoring them would cost: first what the replica
-    /// cannot start without, then data that it may leave behind, and last the ties that involve none of its data.
+    /// `None` = any node will do. The sources are ordered by what ignoring them would cost: first its
+    /// volumes, then its other data, and last the ties that involve none of its data.
     #[must_use]
     pub fn pin(self, generation: Generation, planned: &PlannedNodes, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
@@ -73,6 +72,12 @@ impl<'a> Replica<'a> {
                 state.volumes().pinned_node(service.id, slot).or_else(|| self.shared_node(planned))
         {
             return Some(at(node));
+        }
+        // Copied project files count from the start of their container.
+        let unreported = state.volumes().unreported_node(service, slot).and_then(|id| state.node(id));
+        if let Some(pin) = unreported.and_then(|node| Self::pin_to(node, service.spec.failover_after(), now))
+        {
+            return Some(pin);
         }
         // 4. A partner has continued with the data elsewhere, so the replica's own records refer to a stale copy.
         self.pin_to_moved_data(generation, now)
@@ -156,38 +161,37 @@ impl<'a> Replica<'a> {
         let awaits_restore = node.liveness == Liveness::Down
             && policy.is_some_and(|policy| policy.on_node_loss.is_some())
             && !is_abandoned();
-        let waits = awaits_restore || self.awaits_only_copy(latest, node);
-        let pin = waits.then_some(DataPin { node: node.id, until: None });
-        pin.or_else(|| self.pin_while_available(node, now)).filter(|_| node.suits(spec) && !is_stale)
+        let patience = self.patience(latest).filter(|_| !awaits_restore);
+        // The pins of named volumes follow rules of their own, which the user has confirmed for an excluded node.
+        let is_excluded = !node.suits(spec)
+            && (latest.kind == DataKind::Volume || !state.volumes().ties(latest, &service.spec));
+        Self::pin_to(node, patience, now).filter(|_| !is_excluded && !is_stale)
     }
 
-    /// A project's database can have its only copy in a host path or the image's volume. An empty one would look like
-    /// success, and a reboot can take minutes.
-    pub(crate) fn awaits_only_copy(self, latest: &DataRecord, node: &Node) -> bool {
-        let Self { state, service, slot } = self;
-        let spec = &service.spec;
-        let is_current = |one: &DataRecord| {
-            matches!(one.kind, DataKind::AnonymousVolume | DataKind::BindMount)
-                && (one.node, one.instance) == (node.id, latest.instance)
-                && !is_dispensable(&one.source)
-        };
-        node.liveness == Liveness::Down
-            && (node.availability != Availability::Drained || node.is_drained_for_reboot())
-            && spec.is_in_project()
-            && spec.replicas() == Some(1)
-            && spec.autoscale.is_none()
-            && spec.data.as_ref().is_none_or(|policy| policy.failover_after.is_none())
-            && state.volumes().data_records(service, slot).iter().any(is_current)
+    /// How long the replica waits for this data on a node that is down. `None` = without a limit.
+    fn patience(self, data: &DataRecord) -> Option<Duration> {
+        let spec = &self.service.spec;
+        (!self.state.volumes().ties(data, spec)).then(|| spec.failover_after().unwrap_or_default())
     }
 
-    fn pin_while_available(self, node: &Node, now: Timestamp) -> Option<DataPin> {
-        let until =
-            (node.liveness == Liveness::Down).then(|| node.liveness_at + self.service.spec.failover_after());
+    /// With a limited `patience`, a drain also releases the replica.
+    fn pin_to(node: &Node, patience: Option<Duration>, now: Timestamp) -> Option<DataPin> {
+        let Some(patience) = patience else { return Some(DataPin { node: node.id, until: None }) };
+        let until = (node.liveness == Liveness::Down).then(|| node.liveness_at + patience);
         // A planned reboot can take longer than `failover_after`, and its drain is not a request to leave data.
         let until = until.map(|until| until.max(node.expected_back_by().unwrap_or_default()));
         let is_available = (node.availability != Availability::Drained || node.is_drained_for_reboot())
             && until.is_none_or(|until| now < until);
         is_available.then_some(DataPin { node: node.id, until })
+    }
+
+    /// Whether its successor must run where its data is, whatever happens to that node.
+    #[must_use]
+    pub fn follows_data(self) -> bool {
+        let Self { state, service, slot } = self;
+        let latest = state.volumes().latest_data(service, service.generation, slot);
+        service.spec.has_local_volumes()
+            || latest.is_some_and(|data| state.volumes().ties(data, &service.spec))
     }
 
     /// Where the replica's data binds it.
@@ -248,7 +252,7 @@ impl<'a> Replica<'a> {
         })
     }
 
-    /// The available nodes on which removed services of the project have written what the remaining ones only read.
+    /// The nodes on which removed services of the project have written what the remaining ones only read.
     fn paths_of_absent_writers(self, now: Timestamp) -> impl Iterator<Item = DataPin> {
         let Self { state, service, .. } = self;
         let only_reads = |one: &Service| one.spec.data_mounts().next().is_none();
@@ -258,8 +262,7 @@ impl<'a> Replica<'a> {
             is_reader.then(|| state.volumes().removed_paths(service.spec.stack())).into_iter().flatten();
         paths
             .filter(move |path| service.spec.data_group().any(|source| sources_overlap(source, &path.source)))
-            .filter_map(move |path| state.node(path.node))
-            .filter_map(move |node| self.pin_while_available(node, now))
+            .filter_map(move |path| Self::pin_to(state.node(path.node)?, self.patience(path), now))
     }
 
     /// The other services of the project that have data, if this one has.

@@ -6,10 +6,7 @@ use std::{
 };
 
 use skein_common::{NodeId, ServiceId, instance::Slot, service::ServiceSpec};
-use skein_master_state::{
-    ClusterState,
-    state::{DataKind, Service},
-};
+use skein_master_state::{ClusterState, state::Service};
 
 use crate::data_placement::{Replica, conflict, has_project_data, keeps_replicas_together};
 
@@ -19,8 +16,7 @@ const FIRST: Slot = Slot::Number(1);
 #[must_use]
 pub fn data_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     let Some(service) = state.service_by_name(&spec.name) else { return Vec::new() };
-    let mut warnings = renewed_volumes(state, service);
-    warnings.extend(unmatched_marks(state, service));
+    let mut warnings = unmatched_marks(state, service);
     warnings.extend(separate_copies(state, spec));
     let sharers: Vec<_> =
         Replica { state, service, slot: FIRST }.sharers().filter(|one| is_deployed(one)).collect();
@@ -52,30 +48,6 @@ pub fn data_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
 
 const fn is_deployed(service: &Service) -> bool {
     service.owner.is_none() && !service.deleting
-}
-
-/// The anonymous volumes with data that this update replaces.
-fn renewed_volumes(state: &ClusterState, service: &Service) -> Vec<String> {
-    let outdated = state.instances_of(service.id).filter(|one| one.is_live() && !state.is_current(one));
-    let written = outdated
-        .flat_map(|one| state.volumes().data_of(one))
-        .filter(|data| data.kind == DataKind::AnonymousVolume);
-    let generation = service.spec.container.volume_generation(service.generation);
-    let written = written.filter(|data| {
-        data.generation != generation && service.spec.local_volumes().all(|mount| mount.source != data.source)
-    });
-    let by_path: BTreeMap<_, _> = written.map(|data| (data.target.clone(), data)).collect();
-    let warnings = by_path.into_iter().map(|(path, data)| {
-        format!(
-            "spec.container.image: {} has written to the anonymous volume at {path}, and the update starts without \
-             that data. It remains in volume {} on {}. Mount a named volume there, or list the path in \
-             x-skein.data.disposable",
-            service.spec.name,
-            data.source,
-            state.node_name(data.node),
-        )
-    });
-    warnings.collect()
 }
 
 /// Marks that are probably mistyped: they match no known mount, while another mount is unmarked.

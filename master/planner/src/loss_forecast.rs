@@ -200,7 +200,10 @@ impl<'a> LossForecaster<'a> {
         // Nothing changes between the delays that the services have declared.
         let delays = self.services().flat_map(|one| {
             let restore = one.spec.backup.as_ref().and_then(|policy| policy.on_node_loss);
-            [Duration::ZERO, one.spec.failover_after()].into_iter().chain(restore.map(|rule| rule.after))
+            [Duration::ZERO]
+                .into_iter()
+                .chain(one.spec.failover_after())
+                .chain(restore.map(|rule| rule.after))
         });
         let mut fates = BTreeMap::new();
         for after in delays.collect::<BTreeSet<_>>() {

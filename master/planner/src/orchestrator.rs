@@ -37,6 +37,7 @@ use std::collections::BTreeMap;
 
 use skein_common::{InstanceId, NodeId, ServiceId, Timestamp};
 use skein_master_state::{
+    FeatureLevel,
     command::Plan,
     state::{ClusterState, Hold, Service, Wait},
 };
@@ -106,6 +107,14 @@ pub fn plan_measured(
 fn complete(mut draft: PlanDraft<'_>, scope: &PlanScope, upkeep: bool) -> PlannerOutput {
     let state = draft.state;
     let scope = scope.complete(state);
+    // A successor that was placed in the same pass would not find these volumes.
+    let services = scope.services(state).into_iter().filter(|_| state.level() >= FeatureLevel::EIGHTH);
+    let kept_volumes: Vec<_> =
+        services.flat_map(|one| state.volumes().volumes_to_keep(one)).take(MAX_PARTS).collect();
+    if !kept_volumes.is_empty() {
+        let plan = Plan { kept_volumes, ..Plan::default() };
+        return PlannerOutput { plan, is_truncated: true, ..PlannerOutput::default() };
+    }
     let mut backlog = BTreeMap::new();
     for service in scope.services(state) {
         plan_service(&mut draft, service);

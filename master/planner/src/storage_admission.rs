@@ -27,7 +27,7 @@ use skein_master_state::{
     authorization::resulting_spec,
     command::Precondition,
     state::{DataKind, Service},
-    storage::data_locations::FoundData,
+    storage::data_locations::{DataCommand, FoundData},
     workloads::lifecycle::StackAction,
 };
 
@@ -80,6 +80,8 @@ pub struct AdmittedStorage {
     pub adopted: Vec<FoundData>,
     /// Likewise: the volumes whose paths at home start empty again.
     pub recreated: Vec<(NodeId, String)>,
+    /// Likewise: the services whose constraints exclude a node with their data.
+    pub released: Vec<(String, NodeId)>,
     /// Likewise: the device files that nodes lack, where that has changed.
     pub devices: Vec<(NodeId, BTreeSet<String>)>,
     /// Each with the name of its service.
@@ -151,6 +153,21 @@ fn findings(
     check: impl Fn(&StorageUse<'_>) -> Option<String>,
 ) -> BTreeSet<(String, String)> {
     uses.iter().filter_map(|one| Some((one.service.spec.name.clone(), check(one)?))).collect()
+}
+
+impl AdmittedStorage {
+    /// What must be committed before the command.
+    #[must_use]
+    pub fn commands(&self) -> Vec<CommandKind> {
+        let Self { adopted, recreated, released, devices, warnings: _ } = self;
+        let commands = [
+            (!adopted.is_empty()).then(|| DataCommand::Adopt(adopted.clone())),
+            (!recreated.is_empty()).then(|| DataCommand::Recreate(recreated.clone())),
+            (!released.is_empty()).then(|| DataCommand::Release(released.clone())),
+            (!devices.is_empty()).then(|| DataCommand::MissingDevices(devices.clone())),
+        ];
+        commands.into_iter().flatten().map(CommandKind::Data).collect()
+    }
 }
 
 impl<'a> StorageAdmission<'a> {
@@ -321,7 +338,7 @@ impl<'a> StorageAdmission<'a> {
             }
         }
         self.admit_homes(survey, &mut admitted)?;
-        let (changed, all) = (admitted.warnings.len(), self.uses());
+        let all = self.uses();
         for uses in all.chunk_by(|one, next| (one.service.id, one.slot) == (next.service.id, next.slot)) {
             uses.iter().try_for_each(|one| self.check_conflicts(one, survey))?;
             first_use::locate(self, uses, survey, &mut admitted)?;
@@ -344,17 +361,26 @@ impl<'a> StorageAdmission<'a> {
         let (taken_over, others): (Vec<_>, Vec<_>) =
             self.open_uses().into_iter().partition(|one| first_use::may_be_taken_over(self, one, survey));
         admitted.warnings.extend(findings(&taken_over, |one| first_use::unused_copy(self, one, survey)));
-        // Other stacks follow Swarm, where each node has its own volume of a name, so a warning must do.
-        let (changes, doubts) = admitted.warnings.split_at(changed);
-        let is_in_project =
-            |name: &str| self.after.service_by_name(name).is_some_and(|one| one.spec.is_in_project());
-        let problems = changes.iter().chain(doubts.iter().filter(|(name, _)| is_in_project(name)));
         // One flag confirms them all, so the error lists them all.
-        let problems: Vec<_> = problems.map(|(_, text)| text.as_str()).collect();
+        let problems: Vec<_> = admitted.warnings.iter().map(|(_, text)| text.as_str()).collect();
         if !(problems.is_empty() || self.intent.accepts_change) {
             return Err(unconfirmed(&problems.join(";\n")));
         }
         admitted.warnings.extend(harmless);
+        for spec in self
+            .services()
+            .filter(|one| self.intent.accepts_change && one.owner.is_none())
+            .map(|one| &one.spec)
+        {
+            let records = self.after.volumes().data_by_name(&spec.name).flat_map(|(_, records)| records);
+            let nodes: BTreeSet<_> = records
+                .filter(|one| one.kind != DataKind::Volume && self.after.volumes().ties(one, spec))
+                .map(|one| one.node)
+                .collect();
+            let excluded =
+                nodes.into_iter().filter(|id| self.after.node(*id).is_some_and(|node| !node.suits(spec)));
+            admitted.released.extend(excluded.map(|node| (spec.name.clone(), node)));
+        }
         // A rejection would block a host path that all nodes have, an old leftover, or an unrelated project.
         admitted.warnings.extend(findings(&others, |one| first_use::unused_copy(self, one, survey)));
         admitted.warnings.extend(findings(&all, |one| other_names::renamed_project(self, one, survey)));

@@ -104,7 +104,7 @@ pub fn survey<'a>(
     check_destination(state, &change).map(|()| (change, users))
 }
 
-/// An anonymous volume on a drained node would not bind its replica.
+/// With `failover_after`, an anonymous volume on a drained node would not bind its replica.
 fn check_destination(state: &ClusterState, change: &VolumeMove) -> Result<(), String> {
     let is_drained = state.node(change.to).is_some_and(|node| node.availability == Availability::Drained);
     let anonymous = state

@@ -37,7 +37,9 @@ impl Api {
             self.store.linearize().await?;
             self.check_certificates(&kind)?;
         }
-        self.run_with_storage(write, kind, StorageIntent::default()).await
+        let intent =
+            StorageIntent { accepts_change: write.accepts_storage_change, ..StorageIntent::default() };
+        self.run_with_storage(write, kind, intent).await
     }
 
     /// Reveals nothing about a secret to a caller whose write is about to be denied.

@@ -90,9 +90,7 @@ impl ImageService for Api {
         let v1::ResolveImageRequest { stack, image, remember, .. } = request;
         if remember && response.reference.contains('@') {
             let command = ImageCommand::Remember { stack, reference: response.reference.clone() };
-            WriteOptions { request: None, validate_only: false }
-                .run(&self.store, CommandKind::Image(command))
-                .await?;
+            WriteOptions::default().run(&self.store, CommandKind::Image(command)).await?;
             response.remembered.clone_from(&response.reference);
         } else if authorize_images(&current_call::caller(), &stack).is_ok() {
             state.pulled_image(&stack, &image).unwrap_or_default().clone_into(&mut response.remembered);
@@ -164,7 +162,7 @@ impl Api {
     ) -> Result<v1::PushImageResponse, CallError> {
         let register = |holders| CommandKind::Image(ImageCommand::Register { spec: spec.clone(), holders });
         // Permissions, limits and the masters' versions are checked before anything is uploaded.
-        WriteOptions { request: None, validate_only: true }
+        WriteOptions { validate_only: true, ..WriteOptions::default() }
             .run(&self.store, register(BTreeSet::new()))
             .await?;
         let mut response = v1::PushImageResponse::default();
@@ -176,7 +174,7 @@ impl Api {
             }
             PushStep::Copy { bytes_left } => response.uncopied_bytes = bytes_left,
             PushStep::Register { holders } => {
-                let write = WriteOptions { request: None, validate_only: false };
+                let write = WriteOptions::default();
                 let state = write.run(&self.store, register(holders)).await?.state;
                 response.image =
                     state.image(&spec.reference).map(|image| view(&state, &state.image_users(), image));

@@ -37,7 +37,9 @@ impl ServiceService for Api {
         &self,
         request: Request<v1::CreateServiceRequest>,
     ) -> RpcResult<v1::CreateServiceResponse> {
-        let (spec, write) = decode::create_service(request.into_inner()).map_err(CallError::from)?;
+        let accepts = request.get_ref().accept_storage_change;
+        let (spec, mut write) = decode::create_service(request.into_inner()).map_err(CallError::from)?;
+        write.accepts_storage_change = accepts;
         let id = ServiceId::from_random(rand::random());
         let written = self.run_checked(&write, CommandKind::CreateService { id, spec: spec.clone() }).await?;
         let warnings = write_warnings(&self.store, &written, &spec);
@@ -101,8 +103,10 @@ impl ServiceService for Api {
         let is_blind =
             request.etag.is_empty() && request.update_mask.as_ref().is_none_or(|mask| mask.paths.is_empty());
         let given = request.spec.as_ref().filter(|_| is_blind).map(prost::Message::encode_to_vec);
-        let (reference, change, expected, write) =
+        let accepts = request.accept_storage_change;
+        let (reference, change, expected, mut write) =
             decode::update_service(request).map_err(CallError::from)?;
+        write.accepts_storage_change = accepts;
         let id = write.service_id(&self.store, &reference).await?;
         let before = read::snapshot(&self.store).service(id).cloned();
         let (spec, written) = self.change_service(id, change, expected, &write).await?;
@@ -126,7 +130,9 @@ impl ServiceService for Api {
         {
             keep_availability(&present.spec, spec);
         }
-        let (spec, expected, write) = decode::apply_service(request).map_err(CallError::from)?;
+        let accepts = request.accept_storage_change;
+        let (spec, expected, mut write) = decode::apply_service(request).map_err(CallError::from)?;
+        write.accepts_storage_change = accepts;
         let before =
             if expected.is_some() { self.linearizable_state().await? } else { read::snapshot(&self.store) };
         let is_retry = write.original_outcome(&self.store.snapshot()).is_some();

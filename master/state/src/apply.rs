@@ -139,6 +139,7 @@ impl ApplyContext<'_> {
             CommandKind::UpdateNode { id, expected, availability, labels, drain_within } => {
                 node::update(self, *id, *expected, *availability, labels.as_ref(), *drain_within)
             }
+            CommandKind::AbandonNode { id, expected } => node::abandon(self, *id, *expected),
             CommandKind::DeleteNode { id, expected, force } => node::delete(self, *id, *expected, *force),
             CommandKind::Observe { reports } => observe::observe(self, reports),
             CommandKind::WithdrawNode { id, cause } => node::withdrawal::apply(self, *id, cause.as_deref()),

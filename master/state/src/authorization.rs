@@ -304,6 +304,7 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
             RequiredPermission::Role(Role::Admin)
         }
         CommandKind::UpdateNode { .. }
+        | CommandKind::AbandonNode { .. }
         | CommandKind::DeleteNode { .. }
         | CommandKind::ControlStack(_)
         | CommandKind::SetOwner { .. }

@@ -250,6 +250,12 @@ pub enum CommandKind {
         expected: Option<Revision>,
         force: bool,
     },
+    /// Like a forced `DeleteNode`, but each replica with data on the node waits for a restore, or for the user's consent
+    /// to start empty.
+    AbandonNode {
+        id: NodeId,
+        expected: Option<Revision>,
+    },
     /// The reports of agents since the last batch.
     Observe {
         reports: Vec<AgentInstanceReport>,
@@ -421,6 +427,9 @@ pub struct Plan {
     /// Services whose instances are in `desire` because they are being deleted. Only at the seventh feature level.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retired: Vec<ServiceId>,
+    /// Anonymous volumes with data, which later generations mount too. Only at the eighth feature level.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_volumes: Vec<(NodeId, String)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

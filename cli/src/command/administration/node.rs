@@ -83,7 +83,7 @@ pub struct NodesArgs {
 /// Move all instances off nodes and stop placing new ones on them
 ///
 /// Instances are replaced only as fast as each service's disruption limits allow. Jobs are allowed to finish. The data
-/// of highly available projects moves first. Other services with volumes stay down, unless you pass --move-data. Use
+/// of highly available projects moves first. Other services with data stay down, unless you pass --move-data. Use
 /// skein node activate to stop draining.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -109,7 +109,7 @@ pub struct DrainArgs {
     /// First move the data of all services to other nodes, each stack with a short stop
     #[arg(long, conflicts_with = "force")]
     pub move_data: bool,
-    /// Move services even though their host paths are not copied
+    /// Let services leave their host paths behind; without --move-data, also their anonymous volumes
     #[arg(long, conflicts_with = "force")]
     pub accept_storage_change: bool,
     #[command(flatten)]
@@ -168,8 +168,8 @@ To remove a node that works, use skein node retire."
 pub struct RmArgs {
     #[command(flatten)]
     pub nodes: NodesArgs,
-    /// Remove nodes even if they are up, have instances, or hold the only copy of data. Instances are replaced without
-    /// that data, unless they wait for a restore
+    /// Remove nodes even if they are up, have instances, or hold the only copy of data. Replicas with data there wait for
+    /// skein volume restore
     #[arg(long)]
     pub force: bool,
 }
@@ -261,8 +261,8 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
     }
     let requests = plan_moves(app, args, within).await?;
     for node in &args.nodes.nodes {
-        if requests.iter().all(|request| request.node != *node) {
-            warn_of_data_left_behind(app, node).await;
+        if requests.iter().all(|(request, _)| request.node != *node) {
+            warn_of_data_left_behind(app, node, false).await;
         }
         if args.traffic {
             app.api.leave_traffic(node).await?;
@@ -274,9 +274,11 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
         }
     }
     let mut nodes = args.nodes.nodes.clone();
-    for request in requests {
+    for (request, has_moves) in requests {
         let (node, operation) = (request.node.clone(), app.api.drain_node(request).await?);
-        if args.wait.detach {
+        if !has_moves {
+            warn_of_data_left_behind(app, &node, true).await;
+        } else if args.wait.detach {
             app.print_done(
                 &operation,
                 &format!("{node} is drained once operation {} has moved its data", operation.id),
@@ -288,7 +290,7 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
                 "the original volumes remain on {node}; skein volume ls shows them as left behind, and \
                  skein volume rm NAME --node {node} frees their space"
             ));
-            warn_of_data_left_behind(app, &node).await;
+            warn_of_data_left_behind(app, &node, args.accept_storage_change).await;
         }
     }
     let started = Instant::now();
@@ -297,12 +299,13 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
     replacements::wait(app, moved, args.wait.wait_timeout.saturating_sub(started.elapsed())).await
 }
 
-/// The requests for the nodes whose data must move first. If that of one cannot, nothing is stopped on any of them.
+/// The requests for the nodes whose data must move or be released first, and whether any of it moves. If that of one
+/// node cannot, nothing is stopped on any of them.
 async fn plan_moves(
     app: &App,
     args: &DrainArgs,
     within: Option<Duration>,
-) -> Result<Vec<DrainNodeRequest>, Failure> {
+) -> Result<Vec<(DrainNodeRequest, bool)>, Failure> {
     let mut requests = Vec::new();
     for node in args.nodes.nodes.iter().filter(|_| within != Some(Duration::ZERO)) {
         let request = DrainNodeRequest {
@@ -314,7 +317,10 @@ async fn plan_moves(
             ..Default::default()
         };
         match app.api.drain_node(DrainNodeRequest { validate_only: true, ..request.clone() }).await {
-            Ok(preview) => requests.extend(moves::moves(&preview).next().map(|_| request)),
+            Ok(preview) => {
+                let has_moves = moves::moves(&preview).next().is_some();
+                requests.extend((has_moves || args.accept_storage_change).then_some((request, has_moves)));
+            }
             // The drain itself reports an unknown node, and rejects one whose data must move.
             Err(failure) if !args.move_data && !is_obstacle(&failure) => {}
             Err(failure) => return Err(failure),
@@ -339,8 +345,8 @@ async fn report_loss(app: &App, mut node: Node) -> String {
         return String::new();
     }
     app.terminal.print_stderr(&format!(
-        "warning: {name} has the only copy of {}\nIts replicas start with empty volumes, unless skein service ps shows that they \
-         wait for skein volume restore.",
+        "warning: {name} has the only copy of {}\nIts replicas wait; to start one without that data, run \
+         skein volume restore REPLICA --cancel",
         data.join(", ")
     ));
     format!("; its services have lost this data: {}", data.join(", "))
@@ -362,23 +368,38 @@ async fn remove(app: &App, node: &str, force: bool) -> Result<(), Failure> {
 }
 
 /// The drain itself reports a node that cannot be read.
-async fn warn_of_data_left_behind(app: &App, node: &str) {
+async fn warn_of_data_left_behind(app: &App, node: &str, is_released: bool) {
     let Node { data: mut all, local_volumes, .. } = app.api.node(node).await.unwrap_or_default();
     all.retain(|data| !local_volumes.iter().any(|one| one.name == data.source && !one.handover.is_empty()));
-    let bound = all.iter().filter(|data| (data.need(), data.kind()) == (DataNeed::InUse, DataKind::Volume));
-    for replica in BTreeSet::from_iter(bound.map(|data| &data.owner)) {
+    all.retain(|data| {
+        data.need() == DataNeed::InUse && !matches!(data.kind(), DataKind::Image | DataKind::Backups)
+    });
+    for replica in BTreeSet::from_iter(all.iter().map(|data| &data.owner)) {
+        let own = || all.iter().filter(|data| data.owner == *replica);
+        let has = |kind| own().any(|data| data.kind() == kind);
+        if !has(DataKind::Volume) && (is_released || leaves_data(app, replica).await) {
+            for data in own() {
+                app.terminal.print_stderr(&format!(
+                    "warning: {} leaves its data behind on {node}",
+                    describe_data(data)
+                ));
+            }
+            continue;
+        }
+        let remedy = match has(DataKind::BindMount) {
+            true => "copy its host paths, and add --move-data --accept-storage-change",
+            false => "add --move-data",
+        };
         app.terminal.print_stderr(&format!(
-            "warning: {replica} stays down until you activate {node}, which has its data; to move it, add --move-data"
+            "warning: {replica} stays down until you activate {node}, which has its data; to move it, {remedy}"
         ));
     }
-    for data in all {
-        if data.need() == DataNeed::InUse
-            && matches!(data.kind(), DataKind::BindMount | DataKind::AnonymousVolume)
-        {
-            app.terminal
-                .print_stderr(&format!("warning: {} leaves its data behind on {node}", describe_data(&data)));
-        }
-    }
+}
+
+/// Whether the replica's service has set `failover_after`.
+async fn leaves_data(app: &App, replica: &str) -> bool {
+    let service = app.api.service(replica.rsplit_once('.').map_or(replica, |(name, _)| name)).await;
+    service.ok().and_then(|one| crate::images::spec_of(&one)?.failover_after()).is_some()
 }
 
 async fn set(

@@ -34,6 +34,7 @@ use super::{
     stranded,
 };
 use crate::{
+    data_placement::Replica,
     disruption::{Purpose, Ruling},
     mirrors::mirror_of,
 };
@@ -129,9 +130,9 @@ fn replace<'a>(
         if is_busy || (!candidate.misplaced && updates == 0) {
             continue;
         }
-        // The volumes pin the successor to the same node. If it started alongside the old instance, it would wait
-        // forever.
-        let follows_data = candidate.misplaced && service.spec.has_local_volumes();
+        // The data pins the successor to the same node. If it started alongside the old instance, it would wait forever.
+        let replica = Replica { state: draft.state, service, slot: candidate.slot };
+        let follows_data = candidate.misplaced && replica.follows_data();
         let is_move =
             slots.hold(candidate.slot).instance().is_some_and(|old| is_chosen_move(draft, slots, &old));
         // A container cannot start alongside itself.

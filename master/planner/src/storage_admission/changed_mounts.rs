@@ -1,4 +1,4 @@
-//! Finds the paths at which a new spec would give a project's service other storage than the one with its data.
+//! Finds the paths at which a new spec would give a service other storage than the one with its data.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -20,10 +20,7 @@ pub(super) fn find(
     let current = state.service_by_name(&new.name);
     let removed = state.volumes().removed_mounts(&new.name);
     let mut found = BTreeSet::new();
-    if !(new.is_in_project() || current.map_or(removed.is_some(), |one| one.spec.is_in_project())) {
-        return found;
-    }
-    // Unknown for a service that version 0.4 has removed.
+    // Unknown for a removed service outside a project, or one that version 0.4 has removed.
     let old = current.map(|one| one.spec.container.mounts.as_slice()).or(removed);
     let sentence = |record: &DataRecord, instead: &str| {
         let mount = old.and_then(|old| at(old, record)).filter(|one| state.volumes().moved_to(one).is_none());
@@ -56,8 +53,7 @@ pub(super) fn find(
             let is_anonymous = record.kind == DataKind::AnonymousVolume;
             // As with Docker Compose, anonymous volumes belong to a service only until it is removed.
             let is_attached = current.is_some_and(|one| {
-                record.instance > one.created_revision
-                    && record.generation == one.spec.container.volume_generation(one.generation)
+                record.instance > one.created_revision && record.is_mounted_by(one, one.generation, &one.spec)
             });
             // A path that has become read-only at home is no longer data, so a snapshot may take its place.
             let was_source = old
@@ -70,7 +66,7 @@ pub(super) fn find(
                 continue;
             }
             let is_renewed = is_anonymous
-                && current.is_some_and(|one| one.spec.is_in_project() != new.is_in_project())
+                && current.is_some_and(|one| !one.spec.is_in_project() && new.is_in_project())
                 && at(&new.container.mounts, record).is_none_or(|mount| mount.source.is_empty());
             // An existing replica with a volume waits for its node instead.
             let leaves_node = state.node(record.node).is_some_and(|node| {
@@ -78,6 +74,7 @@ pub(super) fn find(
                     && current.is_none_or(|one| node.suits(&one.spec) && !new.has_local_volumes())
             });
             let instead = replacement(record, old, &new.container.mounts)
+                .filter(|_| old.is_some() || new.is_in_project())
                 .or_else(|| is_renewed.then(|| "a new anonymous volume".to_owned()))
                 .or_else(|| {
                     leaves_node.then(|| "the storage of another node, because of its constraints".to_owned())
@@ -165,6 +162,7 @@ fn unreported<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<(StorageUse
                 origin: None,
                 recreated_at: None,
                 released: None,
+                lasting: false,
                 stack: None,
             };
             let instead = replacement(&record, Some(&service.spec.container.mounts), &new.container.mounts);

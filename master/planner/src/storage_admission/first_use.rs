@@ -131,7 +131,7 @@ fn node_of_latest_data(state: &ClusterState, replica: &StorageUse<'_>) -> Option
     (!is_replaced && state.node(node)?.suits(&service.spec)).then_some(node)
 }
 
-/// A host path binds its replica only while the node is available.
+/// With `failover_after`, a host path binds its replica only while the node is available.
 fn departure(state: &ClusterState, one: &StorageUse<'_>, node: NodeId) -> Option<String> {
     let replica = Replica { state, service: one.service, slot: Slot::Number(one.slot) };
     let pin = replica.pin(one.service.generation, &PlannedNodes::new(), state.time());

@@ -13,10 +13,7 @@ use skein_master_state::{
 };
 
 use super::{ReplicaKey, VolumePlanner, catalog::Snapshot, sharers};
-use crate::{
-    data_placement::Replica,
-    node_loss::{awaiting_node, previous_nodes},
-};
+use crate::node_loss::{awaiting_node, previous_nodes};
 
 fn current_data(state: &ClusterState, (id, slot): ReplicaKey) -> Vec<&DataRecord> {
     state.service(id).map(|service| state.volumes().data_in_use(service, slot)).unwrap_or_default()
@@ -77,11 +74,7 @@ fn check_other_data(state: &ClusterState, restore: &RestoreWork) -> Result<(), S
             )
         })
     } else {
-        let waits = data.first().is_some_and(|latest| {
-            state
-                .node(latest.node)
-                .is_some_and(|node| Replica { state, service, slot }.awaits_only_copy(latest, node))
-        });
+        let waits = data.first().is_some_and(|latest| state.volumes().ties(latest, &service.spec));
         unsaved_data(state, replica).into_iter().next().filter(|_| waits)
     };
     reason.map_or(Ok(()), |reason| {

@@ -120,6 +120,7 @@ fn object(state: &ClusterState, kind: &CommandKind) -> Option<String> {
         }
         CommandKind::Maintenance(MaintenanceCommand::LeaveTraffic { node: id })
         | CommandKind::UpdateNode { id, .. }
+        | CommandKind::AbandonNode { id, .. }
         | CommandKind::DeleteNode { id, .. } => {
             format!("node {}", state.node_name(*id))
         }

@@ -25,7 +25,9 @@ fn of<'a>(state: &ClusterState, kind: &'a mut CommandKind) -> Option<EtagRevisio
             let service = state.service(*id)?;
             (expected, service.modified_revision, service.user_revision)
         }
-        CommandKind::UpdateNode { id, expected, .. } | CommandKind::DeleteNode { id, expected, .. } => {
+        CommandKind::UpdateNode { id, expected, .. }
+        | CommandKind::AbandonNode { id, expected }
+        | CommandKind::DeleteNode { id, expected, .. } => {
             let node = state.node(*id)?;
             (expected, node.modified_revision, node.user_revision)
         }

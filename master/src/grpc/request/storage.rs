@@ -12,9 +12,7 @@ use skein_master_consensus::store::Role;
 use skein_master_planner::storage_admission::{
     HomeQuery, StorageAdmission, StorageIntent, StorageReport, StorageSurvey, StorageUse, affected_services,
 };
-use skein_master_state::{
-    Command, CommandKind, Rejection, command::Precondition, storage::data_locations::DataCommand,
-};
+use skein_master_state::{Command, CommandKind, Rejection, command::Precondition};
 use skein_proto::v1::{self, volume_service_server::VolumeService as _};
 use tonic::Request;
 
@@ -59,11 +57,7 @@ impl Api {
             |message| Rejection::FailedPrecondition { message, precondition: Precondition::StorageConflict };
         let (changes, warnings) = admission.mirror_changes(&admitted.adopted).map_err(conflict)?;
         admitted.warnings.extend(warnings);
-        let adopted = (!admitted.adopted.is_empty()).then_some(DataCommand::Adopt(admitted.adopted));
-        let recreated = (!admitted.recreated.is_empty()).then_some(DataCommand::Recreate(admitted.recreated));
-        let devices = (!admitted.devices.is_empty()).then_some(DataCommand::MissingDevices(admitted.devices));
-        let mut findings =
-            Vec::from_iter(adopted.into_iter().chain(recreated).chain(devices).map(CommandKind::Data));
+        let mut findings = admitted.commands();
         for change in changes {
             let voters =
                 self.store.status().members.iter().filter(|member| member.role == Role::Voter).count();

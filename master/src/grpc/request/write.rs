@@ -129,7 +129,7 @@ impl RequestValidator {
             Caller::User(user) => request.map(|key| key_of_user(&user.name, key)),
             _ => request,
         };
-        self.found.into_result(WriteOptions { request, validate_only })
+        self.found.into_result(WriteOptions { request, validate_only, accepts_storage_change: false })
     }
 }
 
@@ -162,10 +162,12 @@ pub fn fingerprint(body: &impl Serialize) -> u64 {
 }
 
 /// The options of a write.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct WriteOptions {
     pub request: Option<RequestKey>,
     pub validate_only: bool,
+    /// A service may start without its data.
+    pub accepts_storage_change: bool,
 }
 
 /// The result of a write, or the predicted result of a validation.

@@ -7,14 +7,17 @@ mod node_restore;
 mod retirement;
 mod view;
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use skein_common::OperationId;
 use skein_master_consensus::raft::fnv1a;
 use skein_master_planner::volume_tasks::{OperationKey, VolumePlanner};
 use skein_master_state::{
-    ClusterState, FeatureLevel, Rejection,
-    storage::operations::{Operation, StepWork},
+    ClusterState, CommandKind, FeatureLevel, Rejection,
+    storage::{
+        data_locations::DataCommand,
+        operations::{Operation, OperationKind, StepWork},
+    },
 };
 use skein_proto::v1::{
     self, operation_service_client::OperationServiceClient, operation_service_server::OperationService,
@@ -30,7 +33,7 @@ use crate::{
         Api, RpcResult,
         request::{
             forward_to_leader::on_leader,
-            write::{RequestValidator, fingerprint},
+            write::{RequestValidator, WriteOptions, fingerprint},
         },
     },
     status::CallError,
@@ -63,7 +66,16 @@ impl OperationService for Api {
     async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> RpcResult<v1::DrainNodeResponse> {
         let leader = on_leader!(self, OperationServiceClient::drain_node(&request));
         let state = self.present_state().await?;
-        let operation = moves::drain_node(&leader.volumes, &state, request.into_inner()).await?;
+        let request = request.into_inner();
+        // A move records by itself what it leaves behind.
+        let releases = request.accept_storage_change && !request.move_data && !request.validate_only;
+        let operation = moves::drain_node(&leader.volumes, &state, request).await?;
+        if releases && let OperationKind::DrainNode(node) = operation.kind {
+            let services = state.volumes().all_data().filter(|(_, one)| one.node == node);
+            let services: BTreeSet<_> = services.map(|(name, _)| (name.to_owned(), node)).collect();
+            let release = CommandKind::Data(DataCommand::Release(Vec::from_iter(services)));
+            WriteOptions::default().run(&self.store, release).await?;
+        }
         let operation = current_or_preview(&leader.volumes, &operation);
         Ok(Response::new(v1::DrainNodeResponse { operation: Some(operation) }))
     }

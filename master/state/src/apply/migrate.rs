@@ -108,6 +108,7 @@ impl ClusterState {
                     origin: None,
                     recreated_at: None,
                     released: None,
+                    lasting: false,
                     stack: None,
                 };
                 self.volumes.add_record(state.volumes().data_owner(service, slot), record);

@@ -44,6 +44,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandRes
             desire(step, change);
         }
     }
+    plan.kept_volumes.iter().for_each(|(node, volume)| step.state.keep_volume(*node, volume));
     plan.forget.iter().for_each(|id| forget(step, *id));
     plan.released.iter().for_each(|release| scheduled_jobs::release(step, *release));
     let torn = incomplete_gangs(step, plan);

@@ -17,6 +17,7 @@ use super::{Command, CommandKind};
 use crate::{
     feature_level::FeatureLevel,
     storage::{
+        data_locations::DataCommand,
         operations::{Operation, OperationKind},
         volume_tasks::{VolumeEffect, VolumeUpdate},
     },
@@ -41,6 +42,10 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         }
         CommandKind::VolumeTask(VolumeUpdate { sequence: _, task: _, effects }) => {
             effects.iter().map(level_of_effect).fold(FeatureLevel::FLOOR, Ord::max)
+        }
+        CommandKind::Plan(plan) if !plan.kept_volumes.is_empty() => FeatureLevel::EIGHTH,
+        CommandKind::AbandonNode { id: _, expected: _ } | CommandKind::Data(DataCommand::Release(_)) => {
+            FeatureLevel::EIGHTH
         }
         CommandKind::Access(_)
         | CommandKind::Alerts(_)

@@ -46,6 +46,7 @@ impl CommandKind {
             | Self::Maintenance(_)
             | Self::RegisterNode { .. }
             | Self::UpdateNode { .. }
+            | Self::AbandonNode { .. }
             | Self::DeleteNode { .. }
             | Self::Observe { .. }
             | Self::JudgeNodes { .. }

@@ -70,7 +70,8 @@ impl CommandKind {
             | Self::RestartInstance { .. }
             | Self::DeleteConfig { .. }
             | Self::SetOwner { stacks: None, .. }
-            | Self::DeleteNode { .. }
+            | Self::AbandonNode { .. }
+| Self::DeleteNode { .. }
             | Self::Maintenance(_)
             | Self::Rebalance { .. }
             | Self::StopRebalance

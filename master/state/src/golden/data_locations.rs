@@ -31,3 +31,20 @@ fn commands_load() {
     let bytes = golden("data_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
 }
+
+#[test]
+fn commands_that_tie_and_release_data_are_stored() {
+    let node = NodeId::from_random(1);
+    let kinds = [
+        CommandKind::AbandonNode { id: node, expected: Some(Revision(4)) },
+        CommandKind::Data(DataCommand::Release(vec![("db".to_owned(), node)])),
+        CommandKind::Plan(crate::command::Plan {
+            kept_volumes: vec![(node, "db.1.g1".to_owned())],
+            ..Default::default()
+        }),
+    ];
+    let expected = Vec::from(kinds.map(|kind| Command::by(Actor::User, kind)));
+    assert!(expected.iter().all(|command| crate::command::required_level(command).number() == 8));
+    let bytes = golden("tie_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
+}

@@ -26,6 +26,7 @@ mod project_homes;
 mod records;
 mod releases;
 mod replicas;
+mod ties;
 mod updates;
 
 use std::sync::Arc;

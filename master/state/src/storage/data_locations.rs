@@ -65,6 +65,8 @@ pub enum DataCommand {
     Move(VolumeMove),
     /// Paths at a home have vanished, and start empty with the user's consent. Their backups must not be superseded.
     Recreate(Vec<(NodeId, String)>),
+    /// The user has allowed these services to leave their host paths and anonymous volumes on these nodes.
+    Release(Vec<(String, NodeId)>),
     /// Replaces the device files that these nodes are known to lack.
     MissingDevices(Vec<(NodeId, BTreeSet<String>)>),
     /// Changes the mirror with this name.

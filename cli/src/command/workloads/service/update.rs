@@ -101,6 +101,9 @@ pub struct SpecChangeArgs {
     /// Remove a placement constraint, written as shown by skein service inspect
     #[arg(long, value_name = "CONSTRAINT")]
     pub constraint_rm: Vec<String>,
+    /// Let the service start without its data, such as on a node that its new constraints exclude
+    #[arg(long)]
+    pub accept_storage_change: bool,
     /// Priority from 0 to 100; higher-priority instances are placed first and can preempt others
     #[arg(long, value_name = "N")]
     pub priority: Option<u32>,
@@ -214,7 +217,7 @@ async fn change(
         if change.image.is_some() || change.force {
             Box::pin(images::pin_update(app, &mut spec, &known, change.image.is_some(), resolve)).await?;
         }
-        match Box::pin(app.api.update(&known.id, spec, &known.etag)).await {
+        match Box::pin(app.api.update(&known.id, spec, &known.etag, change.accept_storage_change)).await {
             Err(failure) if failure.is_conflict() && tries < MAX_ATTEMPTS => {}
             answer => return answer,
         }

@@ -40,6 +40,7 @@ pub(in crate::apply) fn record(step: &mut ApplyContext<'_>, instance: &Instance)
             new.origin = new.origin.or(old.origin);
             new.released = old.released.filter(|at| instance.created_revision <= *at);
             new.recreated_at = new.recreated_at.or(old.recreated_at);
+            new.lasting = old.lasting;
             (new.instance, new.generation) =
                 (new.instance, new.generation).max((old.instance, old.generation));
         }
@@ -169,7 +170,9 @@ pub(in crate::apply) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, in
         let is_adopted = service.spec.local_volumes().any(|mount| mount.source == *source);
         let generation =
             step.state.spec_of(instance).map(|spec| spec.container.volume_generation(instance.generation));
-        let is_renewed = Some(record.generation) != generation || record.instance < service.created_revision;
+        let is_lasting = record.lasting && !service.spec.is_in_project();
+        let is_renewed = (Some(record.generation) != generation && !is_lasting)
+            || record.instance < service.created_revision;
         let duration = match kind {
             DataKind::BindMount if moves && service.spec.data_mounts().any(|one| one.target == *target) => {
                 String::new()
@@ -180,7 +183,7 @@ pub(in crate::apply) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, in
                     && !step.state.has_expired(record, step.state.time) =>
             {
                 let expires = !step.state.follows(ReplayRule::VolumeRelease)
-                    || step.state.volumes().is_released(record.node, source);
+                    || step.state.volumes().expires(record.node, source);
                 if expires {
                     format!(" for {} days", ANONYMOUS_RETENTION.as_secs() / 86_400)
                 } else {

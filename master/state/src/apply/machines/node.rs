@@ -277,6 +277,18 @@ pub(in crate::apply) fn delete(
     Ok(CommandOutcome::Node(id))
 }
 
+pub(in crate::apply) fn abandon(
+    step: &mut ApplyContext<'_>,
+    id: NodeId,
+    expected: Option<Revision>,
+) -> ApplyCommandResult {
+    let node = step.state.nodes.get(&id).cloned().ok_or_else(|| not_found(id))?;
+    check_etag(ObjectKind::Node, expected, node.modified_revision)?;
+    mirrors::check_removal(step.state, &node)?;
+    lost_data::hold_tied_replicas(step, &node);
+    delete(step, id, None, true)
+}
+
 /// Deletes the records of a node's instances before the node is deleted.
 fn forget_instances(step: &mut ApplyContext<'_>, node: NodeId) {
     let records: Vec<_> = step.state.instances_on(node).cloned().collect();

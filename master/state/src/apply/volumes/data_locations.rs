@@ -31,6 +31,14 @@ pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand
                 step.state.release_path(volume);
             }
         }
+        DataCommand::Release(released) => {
+            for (name, node) in released {
+                step.state.release_data(name, *node);
+                // Triggers planning for the service.
+                let service = step.state.service_by_name(name).map(|one| Service::clone(one));
+                service.into_iter().for_each(|service| _ = step.put_service(service));
+            }
+        }
         DataCommand::MissingDevices(nodes) => {
             for (id, missing) in nodes {
                 let Some(before) = step.state.node(*id) else { continue };
@@ -83,6 +91,7 @@ fn adopt(state: &mut ClusterState, found: &FoundData) {
             origin: None,
             recreated_at: None,
             released: None,
+            lasting: false,
             stack: None,
         };
         state.volumes.add_record((service, slot), record);

@@ -100,6 +100,14 @@ fn hold(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId
     put(step, service.id, slot, ReplicaBackups { incomplete: true, ..known });
 }
 
+/// Holds every replica that would start without its data, whether or not that has a backup.
+pub(in crate::apply) fn hold_tied_replicas(step: &mut ApplyContext<'_>, lost: &Node) {
+    let (state, problem) = (step.state.clone(), format!("they were lost with {}", lost.description.name));
+    for (id, slot) in state.volumes().replicas_tied_to(lost.id) {
+        state.service(id).into_iter().for_each(|service| hold(step, service, slot, lost.id, &problem));
+    }
+}
+
 /// A recovery also holds replicas without a recorded backup, because the restored state may be older than their first.
 pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, lost: &Node) {
     if !step.state.follows(ReplayRule::LostDataHolds) {

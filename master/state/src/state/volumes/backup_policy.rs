@@ -105,6 +105,7 @@ impl ClusterState {
                 recreated_at: None,
                 stack: Some(service.spec.stack().to_owned()),
                 released: None,
+                lasting: false,
             };
             self.volumes.add_record(owner.clone(), record);
         }

@@ -45,9 +45,12 @@ pub struct DataRecord {
     /// The stack of the service that has mounted this host path. `None` before version 0.5, and for other kinds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
-    /// For a path at a home: the user has allowed it to start empty, until an instance after this revision has run.
+    /// The user has allowed the replica to start without it, until an instance after this revision has used it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released: Option<Revision>,
+    /// For an anonymous volume outside a project: every generation of the service mounts it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lasting: bool,
 }
 
 /// Who needs data, most urgent first.
@@ -199,6 +202,7 @@ impl<'a> VolumeIndex<'a> {
             used_at: self.state.time,
             recreated_at: None,
             released: None,
+            lasting: false,
             stack: (kind == DataKind::BindMount && self.state.follows(ReplayRule::SharedHostPaths))
                 .then(|| service.spec.stack().to_owned()),
         };
@@ -376,9 +380,12 @@ impl DataRecord {
         self.instance == Revision::default()
     }
 
-    fn is_mounted_by(&self, service: &Service, generation: Generation, spec: &ServiceSpec) -> bool {
+    /// Whether an instance of this generation and spec uses the data, if it runs on that node.
+    #[must_use]
+    pub fn is_mounted_by(&self, service: &Service, generation: Generation, spec: &ServiceSpec) -> bool {
         if self.kind == DataKind::AnonymousVolume {
-            return self.generation == spec.container.volume_generation(generation)
+            return (self.generation == spec.container.volume_generation(generation)
+                || (self.lasting && !spec.is_in_project()))
                 && (self.instance > service.created_revision
                     || (self.is_unused() && spec.placement.home.is_some()));
         }

@@ -1,7 +1,6 @@
 //! Decides which anonymous volumes may expire, and remembers the mounts of removed services.
 //!
-//! Invariant: a volume is released only when its service is removed, or marks it as disposable. Any other use of it
-//! withdraws the release.
+//! Invariant: a volume expires only if its service has marked it as disposable. Any other use of it withdraws that.
 
 use serde::{Deserialize, Serialize};
 use skein_common::{
@@ -19,7 +18,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VolumeRelease {
     since: Timestamp,
-    /// The service and the path that it has marked; `None` = the service was removed.
+    /// The service and the path that it has marked; `None` = the service was removed, which deletes nothing.
     marked_by: Option<(String, String)>,
 }
 
@@ -34,17 +33,15 @@ impl<'a> VolumeIndex<'a> {
                 || mounts.any(|one| one.source == *name)
                 || reported.any(|one| one.name == *name)
         };
-        let due = self
-            .store
-            .released_volumes
-            .iter()
-            .filter(|(_, release)| release.since + ANONYMOUS_RETENTION < now);
+        let due = self.store.released_volumes.iter().filter(|((node, name), release)| {
+            self.expires(*node, name) && release.since + ANONYMOUS_RETENTION < now
+        });
         due.map(|(volume, _)| volume.clone()).filter(|volume| !is_needed(volume)).collect()
     }
 
     /// Whether the anonymous volume will be deleted after its retention.
-    pub(crate) fn is_released(self, node: NodeId, volume: &str) -> bool {
-        self.store.released_volumes.contains_key(&(node, volume.to_owned()))
+    pub(crate) fn expires(self, node: NodeId, volume: &str) -> bool {
+        self.store.released_volumes.get(&(node, volume.to_owned())).is_some_and(|one| one.marked_by.is_some())
     }
 
     /// The mounts that a project's service with data had when it was last removed.
@@ -120,7 +117,7 @@ impl ClusterState {
         self.release_orphaned_volumes();
     }
 
-    /// Releases the anonymous volumes of removed services.
+    /// Notes the anonymous volumes of removed services, so that a mark from before the removal keeps its date.
     pub(crate) fn release_orphaned_volumes(&mut self) {
         let before = self.clone();
         for ((service, _), records) in &before.volumes.data {

@@ -80,7 +80,7 @@ async fn adjust(
         Box::pin(lifecycle::stop(app, project, &key, StopTimeout::default())).await?;
         etag = app.api.service(&service.id).await?.etag;
     }
-    Box::pin(app.api.update(&service.id, (&spec).into(), &etag)).await.map(drop)
+    Box::pin(app.api.update(&service.id, (&spec).into(), &etag, false)).await.map(drop)
 }
 
 impl KeptServices {
