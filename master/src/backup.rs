@@ -166,10 +166,10 @@ impl BackupManager {
 
     /// Looks up the latest backup when this master takes over the schedule.
     pub async fn load_history(&self, plan: &BackupPlan) {
-        let cluster = self.0.store.snapshot().cluster_id();
         let mut stored = plan.target.list().await.unwrap_or_default().into_iter();
-        let now = self.0.store.now();
-        let last = stored.find(|one| one.counts_for(cluster, now)).map(|one| one.header.created_at.min(now));
+        let current = self.header(&self.0.store.snapshot(), true);
+        let now = current.created_at;
+        let last = stored.find(|one| one.counts_for(&current)).map(|one| one.header.created_at.min(now));
         let mut history = self.history();
         let unconfigured_since = history.unconfigured_since;
         *history = BackupHistory { last, since: Some(now), unconfigured_since, ..BackupHistory::default() };
@@ -272,7 +272,7 @@ impl BackupManager {
             }
         }
         stored.push(StoredBackup { file, bytes, header: header.clone() });
-        for old in stored::expired(stored, header.cluster, header.created_at) {
+        for old in stored::expired(stored, &header) {
             if let Err(error) = folder.delete(&old.file).await {
                 tracing::warn!(error = &error as &dyn Error, "cannot delete old backups");
                 break;
@@ -295,8 +295,8 @@ impl BackupManager {
     /// Why it cannot be restored.
     pub async fn test_restore(&self, plan: &BackupPlan) -> Result<(), RestoreTestError> {
         let BackupManagerInner { store, security, .. } = &*self.0;
-        let cluster = store.snapshot().cluster_id();
-        let tested = restore_verification::run(&plan.target, cluster, security, store.now()).await;
+        let current = self.header(&store.snapshot(), true);
+        let tested = restore_verification::run(&plan.target, &current, security).await;
         self.history().restore_test = Some(RestoreTest::of(&tested, store.now()));
         tested
     }

@@ -8,12 +8,16 @@ use skein_common::Timestamp;
 
 /// Number of most recent backups to keep.
 pub const NEWEST: usize = 7;
+/// Number of hours before the latest backup for which the hour's latest backup is kept, so that a burst of changes does
+/// not displace the state from before it.
+pub const HOURS: u64 = 24;
 /// Number of days for which the day's latest backup is kept. Days without a backup do not count.
 pub const DAYS: usize = 7;
 /// Number of weeks for which the week's latest backup is kept.
 pub const WEEKS: usize = 4;
 
-const DAY_MS: u64 = 86_400_000;
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// Returns the times of the backups that are no longer needed. Days and weeks are in UTC.
 #[must_use]
@@ -21,6 +25,9 @@ pub fn expired(times: impl IntoIterator<Item = Timestamp>) -> BTreeSet<Timestamp
     let times: BTreeSet<Timestamp> = times.into_iter().collect();
     let newest_first: Vec<Timestamp> = times.iter().rev().copied().collect();
     let mut kept: BTreeSet<Timestamp> = newest_first.iter().take(NEWEST).copied().collect();
+    let hour = |at: Timestamp| at.unix_ms() / HOUR_MS;
+    let recent = newest_first.partition_point(|at| hour(newest_first[0]) < hour(*at) + HOURS);
+    kept.extend(newest_of_each(&newest_first[..recent], recent, hour));
     kept.extend(newest_of_each(&newest_first, DAYS, day));
     // 1970 began on a Thursday; weeks begin on Monday.
     kept.extend(newest_of_each(&newest_first, WEEKS, |at| (day(at) + 3) / 7));
@@ -67,8 +74,16 @@ mod tests {
         // The last backup is that of Sunday, 23:00.
         let end = 7 * 24 - 4;
         let mut expected: Vec<u64> = (0..6).map(|day| day * 24 + 20).collect();
-        expected.extend(end - 6..=end);
+        expected.extend(end - 23..=end);
         assert_eq!(kept(0..=end), expected);
+    }
+
+    #[test]
+    fn a_burst_of_backups_displaces_none_from_earlier_hours() {
+        let earlier = [0, 24, 48, 50].map(hours);
+        let burst = (0..30).map(|minute| hours(51) + std::time::Duration::from_mins(minute));
+        let expired = expired(burst.chain(earlier));
+        assert_eq!((expired.len(), expired.first()), (30 - NEWEST, Some(&hours(51))));
     }
 
     #[test]

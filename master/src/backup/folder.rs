@@ -44,7 +44,7 @@ pub(super) fn list(folder: &Path) -> io::Result<Vec<StoredBackup>> {
 
 /// Deletes the scheduled backups that the latest one of their cluster has made unnecessary.
 pub(super) fn delete_expired(folder: &Path, latest: &Header) -> io::Result<()> {
-    for one in expired(list(folder)?, latest.cluster, latest.created_at) {
+    for one in expired(list(folder)?, latest) {
         fs::remove_file(folder.join(one.file))?;
     }
     Ok(())
@@ -125,6 +125,22 @@ mod tests {
         assert_eq!(kept.len(), 7 + 2 + 2);
         assert!(folder.join("skein-notes.backup").exists());
         assert!(!folder.join("renamed").exists());
+    }
+
+    #[test]
+    fn a_rehearsed_rebuild_and_its_original_prune_only_their_own_backups() {
+        let folder = tempfile::tempdir().unwrap();
+        let original = |day| Header { term: day, ..header(1, day, true) };
+        let rebuilt = |day| Header { term: (20_007 << 32) + day, ..header(1, day, true) };
+        let files: Vec<_> = (0..7).map(|day| save(folder.path(), &original(day))).collect();
+        for day in 7..47 {
+            save(folder.path(), &rebuilt(day));
+        }
+        delete_expired(folder.path(), &original(47)).unwrap();
+        assert_eq!(list(folder.path()).unwrap().len(), 47);
+        delete_expired(folder.path(), &rebuilt(46)).unwrap();
+        assert!(list(folder.path()).unwrap().len() < 20);
+        assert!(files.iter().all(|file| folder.path().join(file).exists()));
     }
 
     #[test]

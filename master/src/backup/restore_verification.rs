@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use skein_common::{ClusterId, Timestamp};
-use skein_master_backup::{BackupError, file};
+use skein_common::Timestamp;
+use skein_master_backup::{BackupError, Header, file};
 use skein_master_planner::orchestrator::dry_run;
 use skein_os::settings::with_causes;
 use skein_security::ClusterKey;
@@ -64,12 +64,11 @@ pub enum RestoreTestError {
 /// Reads this cluster's latest backup, and runs the planner on its state.
 pub(super) async fn run(
     target: &BackupTarget,
-    cluster: Option<ClusterId>,
+    current: &Header,
     security: &Security,
-    now: Timestamp,
 ) -> Result<(), RestoreTestError> {
-    let stored = target.list().await?;
-    let newest = stored.into_iter().find(|one| one.counts_for(cluster, now));
+    let (stored, now) = (target.list().await?, current.created_at);
+    let newest = stored.into_iter().find(|one| one.counts_for(current));
     let newest = newest.ok_or_else(|| RestoreTestError::Missing { target: target.to_string() })?;
     let content = target.read(&newest).await?;
     let StoredBackup { file, .. } = newest;

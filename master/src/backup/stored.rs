@@ -1,20 +1,23 @@
 //! Lists the backups in a directory or bucket, and determines which are no longer needed.
 //!
-//! Invariant: a file's header is authoritative, not its name. Only scheduled backups of the same cluster are ever
-//! deleted.
+//! Invariant: a file's header is authoritative, not its name. Only scheduled backups of the same cluster, and since
+//! its last restore, are ever deleted.
 
 use std::{
     io::{Read, Seek},
     time::Duration,
 };
 
-use skein_common::{ClusterId, Timestamp};
 use skein_master_backup::{BackupError, Header, file, retention};
 use skein_master_state::invariant;
 use skein_security::ClusterKey;
 
 /// How far the clocks of successive leaders may differ.
 const CLOCK_TOLERANCE: Duration = Duration::from_mins(10);
+
+/// An election increments the term, whereas a restore continues from a value that grows by 50,000 per second. A larger
+/// difference between two terms therefore means that a restore separates them.
+const MAX_ELECTIONS: u64 = 1 << 20;
 
 /// A backup in a directory or bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,15 +29,15 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Whether this is a scheduled backup of `cluster`.
-    #[must_use]
-    pub fn is_scheduled_for(&self, cluster: Option<ClusterId>) -> bool {
-        self.header.scheduled && self.header.cluster == cluster
-    }
-
-    /// A backup from the future was taken while a clock was wrong, so it neither is the latest nor displaces others.
-    pub(super) fn counts_for(&self, cluster: Option<ClusterId>, now: Timestamp) -> bool {
-        self.is_scheduled_for(cluster) && self.header.created_at.since(now) <= CLOCK_TOLERANCE
+    /// Whether this is an earlier scheduled backup of the cluster that would write `current` now. A rehearsed rebuild has
+    /// the original's ID, but neither may prune the other's backups. A backup from the future was taken while a clock
+    /// was wrong, so it neither is the latest nor displaces others.
+    pub(super) fn counts_for(&self, current: &Header) -> bool {
+        let Header { scheduled, cluster, term, created_at, .. } = self.header;
+        scheduled
+            && cluster == current.cluster
+            && term.abs_diff(current.term) < MAX_ELECTIONS
+            && created_at.since(current.created_at) <= CLOCK_TOLERANCE
     }
 }
 
@@ -44,12 +47,8 @@ pub(super) fn newest_first(mut found: Vec<StoredBackup>) -> Vec<StoredBackup> {
 }
 
 /// Returns the scheduled backups of this cluster that are no longer needed.
-pub(super) fn expired(
-    mut stored: Vec<StoredBackup>,
-    cluster: Option<ClusterId>,
-    now: Timestamp,
-) -> Vec<StoredBackup> {
-    stored.retain(|one| one.counts_for(cluster, now));
+pub(super) fn expired(mut stored: Vec<StoredBackup>, latest: &Header) -> Vec<StoredBackup> {
+    stored.retain(|one| one.counts_for(latest));
     let expired = retention::expired(stored.iter().map(|one| one.header.created_at));
     stored.retain(|one| expired.contains(&one.header.created_at));
     stored

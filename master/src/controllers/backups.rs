@@ -1,4 +1,5 @@
-//! Takes scheduled backups. The leader also verifies periodically that the latest one can be restored.
+//! Takes backups on a schedule and after changes. The leader also verifies periodically that the latest one can be
+//! restored.
 //!
 //! Invariant: the schedule is derived from the latest stored backup, so a new leader catches up on a missed one.
 //!
@@ -6,15 +7,18 @@
 
 use std::{error::Error, time::Duration};
 
+use skein_master_backup::changes::ChangeWatch;
 use skein_master_consensus::store::Store;
 use skein_master_state::ClusterState;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::{BackupManager, BackupPlan};
 
 /// Maximum sleep between checks, because the system clock may jump while this task waits.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
+/// Interval between checks for changes, which read only the local state.
+const CHANGE_POLL: Duration = Duration::from_secs(10);
 const CATCH_UP_POLL: Duration = Duration::from_secs(1);
 /// Delay before a failed backup is retried.
 const RETRY_AFTER: Duration = Duration::from_mins(10);
@@ -49,16 +53,22 @@ async fn until_current(store: &Store) {
 
 async fn run_schedule(store: &Store, backups: &BackupManager, plan: &BackupPlan) {
     backups.load_history(plan).await;
+    let (mut changes, started) = (ChangeWatch::default(), Instant::now());
     loop {
         until_current(store).await;
-        let now = store.now();
+        let (state, now, elapsed) = (store.snapshot(), store.now(), started.elapsed());
         let mut wait = plan.due(backups.last(), now).since(now).min(LOOK_EVERY);
-        if wait.is_zero()
-            && let Err(error) = backups.save(plan).await
-        {
-            tracing::error!(error = &error as &dyn Error, "backup failed; retrying in 10 minutes");
-            wait = RETRY_AFTER;
+        let mut has_failed = false;
+        if wait.is_zero() || changes.is_backup_due(&state, elapsed) {
+            match backups.save(plan).await {
+                Ok(()) => changes.record_backup(&state, elapsed),
+                Err(error) => {
+                    tracing::error!(error = &error as &dyn Error, "backup failed; retrying in 10 minutes");
+                    (wait, has_failed) = (RETRY_AFTER, true);
+                }
+            }
         }
+        drop(state);
         let is_leader = store.leadership().borrow().is_self;
         if is_leader
             && backups.is_restore_test_due()
@@ -66,6 +76,11 @@ async fn run_schedule(store: &Store, backups: &BackupManager, plan: &BackupPlan)
         {
             tracing::error!(error = &error as &dyn Error, "the latest backup cannot be restored");
         }
-        sleep(wait).await;
+        let change = async {
+            while has_failed || !changes.is_backup_due(&store.snapshot(), started.elapsed()) {
+                sleep(CHANGE_POLL).await;
+            }
+        };
+        let _ = timeout(wait, change).await;
     }
 }
