@@ -245,6 +245,8 @@ fn spawn_checks(
     (tracker, stop): (&TaskTracker, &CancellationToken),
 ) -> NodeChecks {
     let checks = NodeChecks::new(network.clone());
+    // Only root can read the engine's volumes and freeze its containers.
+    checks.set_takes_backups(rustix::process::geteuid().is_root() && config.volumes_program.is_file());
     if let Some(network) = network.filter(|_| config.peer_probes) {
         let has_names = config.names.and(config.proxy).is_some();
         let probing = async move { network.run_probe(node, has_names).await };

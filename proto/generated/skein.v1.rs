@@ -2501,7 +2501,7 @@ pub struct ComposeConfig {
 #[prost(skip_debug)]
 pub struct VolumeBackupConfig {
     /// `cluster` for two of the nodes, the absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX. If
-    /// empty, volume backups are disabled.
+    /// it is empty, the leader sets `cluster` once there is data that it can back up, unless the schedule is `off`.
     #[prost(string, tag = "1")]
     pub location: ::prost::alloc::string::String,
     /// Name of the secret that contains the encryption password. Default: volume-backup-password.
@@ -2520,7 +2520,7 @@ pub struct VolumeBackupConfig {
     #[prost(string, tag = "5")]
     pub s3_secret: ::prost::alloc::string::String,
     /// When the data of services without a backup policy is backed up: a cron expression in UTC, or `off`. An update that
-    /// leaves it empty keeps the current value. Default: off.
+    /// leaves it empty keeps the current value. Default: @hourly, which the leader sets like the location.
     #[prost(string, tag = "10")]
     pub schedule: ::prost::alloc::string::String,
     /// The longest time for which such a backup freezes the writers, 1 to 300. An update that leaves it unset keeps the
@@ -4734,8 +4734,8 @@ pub struct DeleteNodeRequest {
     /// ID or name.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Remove the node even if it is up or has instances. The instances are replaced, with empty volumes. A replica waits
-    /// for RestoreVolumeBackup instead during a recovery, or if it has backups and no other replica of its service has data.
+    /// Remove the node even if it is up or has instances. A replica with data there waits for
+    /// RestoreVolumeBackup, or for ReleaseVolumes to start empty.
     #[prost(bool, tag = "2")]
     pub force: bool,
     /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
@@ -7510,7 +7510,7 @@ pub struct DataPolicy {
     #[prost(string, repeated, tag = "2")]
     pub disposable: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// How long a replica waits for a node that is down before it leaves a bind mount or an anonymous volume behind.
-    /// Default: 45 s.
+    /// If set, a drain leaves them behind too. Default: the replica waits for its node.
     #[prost(message, optional, tag = "3")]
     pub failover_after: ::core::option::Option<::prost_types::Duration>,
     /// By the name of a volume that the service mounts. A volume without an entry stays as it is.
@@ -8602,6 +8602,9 @@ pub struct CreateServiceRequest {
     /// Validate the request without applying it.
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
+    /// See DeployStackRequest.accept_storage_change.
+    #[prost(bool, tag = "4")]
+    pub accept_storage_change: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8693,6 +8696,9 @@ pub struct UpdateServiceRequest {
     /// maps are replaced as a whole. If the mask is unset, empty or "*", the entire spec is replaced.
     #[prost(message, optional, tag = "6")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
+    /// See DeployStackRequest.accept_storage_change.
+    #[prost(bool, tag = "7")]
+    pub accept_storage_change: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8723,6 +8729,9 @@ pub struct ApplyServiceRequest {
     /// Validate the request without applying it.
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
+    /// See DeployStackRequest.accept_storage_change.
+    #[prost(bool, tag = "5")]
+    pub accept_storage_change: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyServiceResponse {
@@ -14512,6 +14521,9 @@ pub struct NodeChecks {
     /// The agent may not change the machine's network, so the engine resolves service names instead of its name server.
     #[prost(bool, tag = "89")]
     pub unprivileged: bool,
+    /// The agent runs as root and has skein-volumes, which volume backups need. An agent of version 0.7 leaves it unset.
+    #[prost(bool, tag = "90")]
+    pub takes_backups: bool,
 }
 /// A problem that a node has found on its own machine.
 #[derive(Debug)]
@@ -21825,7 +21837,8 @@ pub struct DrainNodeRequest {
     /// Move the data of all services, including that at a project's home.
     #[prost(bool, tag = "2")]
     pub move_data: bool,
-    /// Move services even though their host paths are not copied.
+    /// Move services even though their host paths are not copied. Without move_data, the services that are not highly
+    /// available also leave their anonymous volumes behind.
     #[prost(bool, tag = "3")]
     pub accept_storage_change: bool,
     /// Stop the remaining instances this long after the moves have finished. Default: no deadline.
@@ -25145,7 +25158,7 @@ pub struct DeployStackRequest {
     /// Validate the request without applying it.
     #[prost(bool, tag = "16")]
     pub validate_only: bool,
-    /// Confirms that services of a Compose project may start without data that they have or might have. Otherwise, the
+    /// Confirms that services may start without data that they have or might have. Otherwise, the
     /// call fails with FAILED_PRECONDITION and the type STORAGE_CHANGED.
     #[prost(bool, tag = "17")]
     pub accept_storage_change: bool,
@@ -25235,7 +25248,7 @@ pub struct RollBackStackRequest {
     /// Validate the request without applying it.
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
-    /// Confirms that services of a Compose project may start without data that they have or might have. Otherwise, the
+    /// Confirms that services may start without data that they have or might have. Otherwise, the
     /// call fails with FAILED_PRECONDITION and the type STORAGE_CHANGED.
     #[prost(bool, tag = "6")]
     pub accept_storage_change: bool,

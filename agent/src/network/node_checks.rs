@@ -169,6 +169,10 @@ impl NodeChecks {
         u16::try_from(self.unsent.lock().probe_port).ok().filter(|port| *port != 0)
     }
 
+    pub(crate) fn set_takes_backups(&self, takes_backups: bool) {
+        self.unsent.lock().takes_backups = takes_backups;
+    }
+
     pub(crate) fn set_unprivileged(&self) {
         self.unsent.lock().unprivileged = true;
     }

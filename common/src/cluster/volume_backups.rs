@@ -14,7 +14,7 @@ use crate::{
 #[serde(default)]
 pub struct VolumeBackupConfig {
     /// [`Self::IN_CLUSTER`], the absolute path of a directory that all nodes share, or `s3://BUCKET/PREFIX`. `None` =
-    /// backups are disabled.
+    /// there is no repository yet.
     pub location: Option<String>,
     /// The share of a node's file system that the repository in the cluster may use.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -38,13 +38,29 @@ pub struct VolumeBackupConfig {
 impl VolumeBackupConfig {
     pub const DEFAULT_PASSWORD_SECRET: &str = "volume-backup-password";
     pub const DEFAULT_S3_SECRET: &str = "volume-backup-s3";
-    /// What `skein backup enable` sets.
     pub const DEFAULT_SCHEDULE: &str = "@hourly";
     pub const DEFAULT_PAUSE_SECONDS: u32 = 5;
     /// An update without a schedule keeps the current one, because a client may not know the field.
     pub const OFF: &str = "off";
     /// The location of the repository that the cluster's own nodes store.
     pub const IN_CLUSTER: &str = "cluster";
+
+    /// Whether the owner has turned the cluster's schedule off.
+    #[must_use]
+    pub fn is_off(&self) -> bool {
+        self.schedule.as_deref() == Some(Self::OFF)
+    }
+
+    /// Turns the schedule on, with the defaults for a missing location or schedule.
+    #[must_use]
+    pub fn enabled(self) -> Self {
+        let schedule = self.schedule.filter(|cron| cron != Self::OFF);
+        Self {
+            schedule: schedule.or_else(|| Some(Self::DEFAULT_SCHEDULE.to_owned())),
+            location: self.location.or_else(|| Some(Self::IN_CLUSTER.to_owned())),
+            ..self
+        }
+    }
 
     #[must_use]
     pub fn is_in_cluster(&self) -> bool {

@@ -69,6 +69,11 @@ pub trait Inputs {
         BTreeMap::new()
     }
 
+    /// Whether the cluster has a key, and an agent that can take volume backups.
+    fn can_back_up(&self) -> bool {
+        false
+    }
+
     fn take_contacts(&self) -> Contacts {
         Contacts::default()
     }

@@ -7,6 +7,7 @@ mod alerts;
 mod autoscaler;
 pub mod backup_turns;
 pub mod controller;
+mod default_backups;
 mod deployments;
 pub mod dispatch;
 pub mod effect;
@@ -69,6 +70,7 @@ impl LeaderSettings {
             reboots::runner().paused_until(time.elapsed + grace),
             withdrawal::runner(time),
             entry_point::runner(state, time),
+            default_backups::runner(),
         ]
     }
 }

@@ -10,6 +10,7 @@ pub mod address_warnings;
 pub mod connection;
 pub mod data_placement;
 pub mod data_warnings;
+pub mod default_backups;
 pub mod deployments;
 pub mod disruption;
 pub mod internal_networks;

@@ -32,6 +32,7 @@ pub struct NodeChecks {
     pub cluster_ahead: Duration,
     pub name_server_error: String,
     pub is_unprivileged: bool,
+    pub takes_backups: bool,
     pub client_address_error: String,
     pub shared_network_uses: Vec<(ServiceId, ServiceId)>,
     /// Another machine recently tried to connect with this node's identity.
@@ -135,7 +136,7 @@ pub fn conditions(
         }
         if latest.is_unprivileged {
             let message = "its agent lacks root, so containers resolve only the service names of their own stack and \
-                node, and no aliases";
+                node, and no aliases, and its volumes are not backed up";
             add(node, "Unprivileged", false, message.to_owned(), "if you need more, run the agent as root");
         }
     }

@@ -38,6 +38,11 @@ impl Inputs for LeaderServices {
         self.measurements.conditions.checks()
     }
 
+    fn can_back_up(&self) -> bool {
+        self.sessions.security.cluster_key().is_some()
+            && self.measurements.conditions.any(|_, checks| checks.takes_backups)
+    }
+
     fn take_contacts(&self) -> Contacts {
         self.sessions.receivers.heard.take()
     }

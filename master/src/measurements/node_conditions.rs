@@ -86,6 +86,7 @@ impl NodeConditions {
                 shared_network_uses: service_pairs(&checks.shared_network_uses),
                 has_duplicate: false,
                 is_unprivileged: checks.unprivileged,
+                takes_backups: checks.takes_backups,
                 network_fault: fault(false),
                 disk_fault: fault(true),
                 is_engine_silent: checks.faults.iter().any(|fault| fault.is_engine),
@@ -172,6 +173,11 @@ impl NodeConditions {
             ..latest.checks.clone()
         };
         self.reports.lock().iter().map(|(node, latest)| (*node, current(latest))).collect()
+    }
+
+    /// Whether the latest checks of any node pass the test.
+    pub fn any(&self, test: impl Fn(NodeId, &NodeChecks) -> bool) -> bool {
+        self.reports.lock().iter().any(|(node, latest)| test(*node, &latest.checks))
     }
 
     pub fn list(&self, state: &ClusterState) -> v1::ListNodeConditionsResponse {

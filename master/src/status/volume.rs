@@ -8,9 +8,9 @@ use super::ErrorParts;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeError {
     #[error(
-        "no location is configured for volume backups; run skein backup enable, or skein cluster config --set \
-         volume_backups.location=LOCATION, where LOCATION is a directory shared by all nodes or \
-         s3://BUCKET/PREFIX"
+        "the cluster has no repository for volume backups: unless they are off, it creates one once it has a \
+         cluster key, a service with data, and an agent that runs as root. To choose another location, run skein \
+         cluster config --set volume_backups.location=LOCATION"
     )]
     NoRepository,
     #[error(

@@ -87,7 +87,7 @@ pub enum Action {
     },
     /// The user backs up every service that has volumes.
     BackUpAll,
-    /// `skein backup enable`.
+    /// `skein backup enable`. With a repository in the cluster, the leader turns backups on instead.
     EnableBackups,
     /// `skein volume restore --node` for the first node that is down.
     RestoreLostNode,

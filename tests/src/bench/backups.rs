@@ -1,4 +1,4 @@
-//! Measures the backups of `skein backup enable` for a PostgreSQL database that is in use: the pause, the CPU time and
+//! Measures the default backups of a PostgreSQL database that is in use: the pause, the CPU time and
 //! the growth of the repository.
 
 mod cold;
@@ -58,6 +58,7 @@ pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
         .await
     };
     node.load_images("postgres").await?;
+    node.run("skein backup disable").await?;
     skein.deploy("shop", STACK).await?;
     // Otherwise the import would leave another gigabyte of logs.
     for statement in ["ALTER SYSTEM SET max_wal_size = 80", "SELECT pg_reload_conf()", FILL, "VACUUM ANALYZE"]

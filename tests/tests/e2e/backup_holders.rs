@@ -36,6 +36,7 @@ async fn start() -> Result<Deployment> {
         cluster.node(name)?.run(&format!("mount --mkdir -t tmpfs -o size={size}m disk {BACKUPS}")).await?;
     }
     cluster.node("n1")?.import_busybox().await?;
+    cluster.skein(&["backup", "disable"]).await?;
     cluster.deploy("shop", COMPOSE).await?;
     cluster.skein(&["cluster", "config", "--set", "volume_backups.location=cluster"]).await?;
     write(&cluster, 3).await?;

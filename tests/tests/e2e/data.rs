@@ -178,6 +178,7 @@ pub async fn backups_cover_all_writers_and_notice_a_deleted_volume() -> Result<(
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     fs::write(cluster.directory().join("password"), "a password")?;
     cluster.skein(&["secret", "set", "volume-backup-password", "password"]).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     cluster.skein(&["cluster", "config", "--set", &format!("volume_backups.location={SHARED}")]).await?;
     cluster.deploy("app", SHARERS).await?;
     write(&cluster, "app_worker", "photo").await?;

@@ -88,8 +88,7 @@ pub async fn a_node_with_an_anonymous_volume_leaves_as_advised() -> Result<()> {
          services: { db: &db { image: 'box:1', pull_policy: never, init: true, command: sleep 9999, \
          volumes: [/data] }, web: { <<: *db, x-skein: { send_files: true }, volumes: ['/srv/up:/up'] } } }",
     )?;
-    n1.run("skein backup enable && skein node pause n1 && skein compose up -d && skein node activate n1")
-        .await?;
+    n1.run("skein node pause n1 && skein compose up -d && skein node activate n1").await?;
     n1.run("skein compose exec -T db sh -c 'echo kept >/data/rows' && skein compose stop").await?;
 
     let advice = "skein volume move shop_db --node n2 --to NODE";

@@ -134,6 +134,7 @@ pub async fn project_data_is_imported_and_survives_a_clone_and_a_prune() -> Resu
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     fs::write(cluster.directory().join("password"), "a password")?;
     cluster.skein(&["secret", "set", "volume-backup-password", "password"]).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     cluster.skein(&["cluster", "config", "--set", &format!("volume_backups.location={SHARED}")]).await?;
     let skein = log_in(&cluster, &["--role", "operator"]).await?;
     let laptop = laptop(&cluster.machines).await?;

@@ -183,6 +183,7 @@ pub async fn a_volume_is_converted_grown_restored_and_converted_back() -> Result
         "mkdir {SHARED}/backups; echo secret >password; skein secret set volume-backup-password ./password"
     ))
     .await?;
+    home.run("skein backup disable").await?;
     home.run(&format!("skein cluster config --set volume_backups.location={SHARED}/backups")).await?;
     customer.check(&address_of(&cluster, home.name())?).await?;
     let mut database = connect(&address_of(&cluster, home.name())?).await?;

@@ -1,4 +1,4 @@
-//! The backups of `skein backup enable`: real databases survive the loss of their machine, and a pause always ends.
+//! The default backups: real databases survive the loss of their machine, and a pause always ends.
 
 use std::time::Duration;
 
@@ -135,7 +135,6 @@ pub async fn databases_survive_the_loss_of_their_machine(lost: &str) -> Result<(
     show(laptop, "skein compose up -d").await?;
     laptop.run(&set_others("activate")).await?;
     try_join_all(DATABASES.iter().map(|database| database.start_load(server))).await?;
-    show(laptop, "skein backup enable").await?;
     let saved = try_join_all(DATABASES.iter().map(|database| database.back_up(laptop, server))).await?;
     for writer in DATABASES.iter().flat_map(|database| database.writers) {
         server.run(&format!("systemctl is-active load-{writer}")).await?;

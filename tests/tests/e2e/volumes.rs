@@ -115,6 +115,7 @@ pub async fn a_volume_is_restored_and_moves_to_another_node() -> Result<()> {
     fs::write(folder.join("compose.yaml"), COMPOSE)?;
     fs::write(folder.join("password"), "a password of the backups\n")?;
     fs::create_dir(folder.join("backups"))?;
+    cluster.skein(&["backup", "disable"]).await?;
     cluster.skein(&["stack", "deploy", "-c", "compose.yaml", "shop"]).await?;
     cluster.skein(&["secret", "set", "volume-backup-password", "./password"]).await?;
     let location = format!("volume_backups.location={SHARED}/backups");

@@ -25,7 +25,7 @@ const LISTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// List, copy, move, back up and restore volumes
 ///
-/// skein backup enable backs up all volumes on a schedule; see docs/operate/volume-backups.md.
+/// By default, all volumes are backed up every hour; see docs/operate/volume-backups.md.
 #[derive(Debug, clap::Subcommand)]
 pub enum VolumeSubcommand {
     Ls(LsArgs),

@@ -142,7 +142,7 @@ fn is_recreation(old: &Service, new: &Service) -> bool {
     mode(old) != mode(new)
 }
 
-/// Reports new services whose data has one copy, or whose earlier data has backups.
+/// Reports a stack's first data, and new services whose earlier data has backups.
 async fn report_new_data(app: &App, stack: &Stack, known: &[Service]) {
     let is_implicit =
         |spec: &ServiceSpec| spec.accepts_implicit_backups() && spec.data_mounts().next().is_some();
@@ -153,28 +153,22 @@ async fn report_new_data(app: &App, stack: &Stack, known: &[Service]) {
             .map(|one| &one.spec)
             .filter(|spec| known.iter().all(|one| name(one) != spec.name))
     };
-    let settings = if new().any(is_implicit) { app.api.cluster_config().await.ok() } else { None };
-    let is_enabled = settings.map(|settings| {
-        let backups = settings.config.and_then(|config| config.volume_backups).unwrap_or_default();
-        skein_common::cluster::VolumeBackupConfig::from(backups).active_schedule().is_some()
-    });
     let had_data = known.iter().filter_map(crate::images::spec_of).any(|spec| is_implicit(&spec));
-    if is_enabled == Some(false) && !had_data && app.api.nodes().await.is_ok_and(|nodes| nodes.len() > 1) {
-        let key = match new().any(ServiceSpec::is_highly_available) {
-            true => "",
-            false => "; to let drains move it, add x-skein: { availability: high } at the top level",
-        };
-        let risk = match new().any(|spec| spec.replication_requests().any(|(_, one)| one.replicated)) {
-            true => "has no backup, and replication also copies a deletion",
-            false => "has one copy, and is lost with its node",
-        };
+    if new().any(is_implicit)
+        && !(had_data || new().any(ServiceSpec::is_highly_available))
+        && app.api.nodes().await.is_ok_and(|nodes| nodes.len() > 1)
+    {
         app.terminal.note(&format!(
-            "the data of {} {risk}; to back it up on other nodes, run skein backup enable{key}",
+            "to let drains move the data of {}, add x-skein: {{ availability: high }} at the top level",
             stack.name
         ));
     }
+    let settings = if new().any(is_implicit) { app.api.cluster_config().await.ok() } else { None };
+    let is_enabled = settings.and_then(|settings| settings.config?.volume_backups).is_some_and(|backups| {
+        skein_common::cluster::VolumeBackupConfig::from(backups).active_schedule().is_some()
+    });
     let backed_up: Vec<_> = new()
-        .filter(|spec| spec.backup.is_some() || (is_enabled == Some(true) && is_implicit(spec)))
+        .filter(|spec| spec.backup.is_some() || (is_enabled && is_implicit(spec)))
         .map(|spec| spec.name.as_str())
         .collect();
     crate::command::resources::volume::warn_of_unrestored(app, &backed_up).await;

@@ -9,6 +9,7 @@ use skein_common::{
 use skein_master_consensus::store::Role;
 use skein_master_planner::{
     data_placement::keeps_replicas_together,
+    default_backups::explain_gap,
     loss_forecast::{DataAtRisk, LossForecast, LossForecaster, ReplicaFate, RestartData, WaitCause},
 };
 use skein_master_state::{ClusterState, state::Service};
@@ -110,7 +111,7 @@ fn describe(state: &ClusterState, forecast: &LossForecast, now: Timestamp) -> v1
         node,
         loses_quorum: forecast.loses_quorum,
         services,
-        data: forecast.data.iter().map(|data| describe_data(data, now)).collect(),
+        data: forecast.data.iter().map(|data| describe_data(state, data, now)).collect(),
         unreachable_hosts: Vec::new(),
     }
 }
@@ -258,8 +259,8 @@ fn describe_wait(state: &ClusterState, cause: &WaitCause, node: &str) -> (String
     (why, Some(remedy))
 }
 
-fn describe_data(data: &DataAtRisk, now: Timestamp) -> v1::DataForecast {
-    let (cause, remedy) = data.gap.as_ref().map(|gap| gap.explain()).unwrap_or_default();
+fn describe_data(state: &ClusterState, data: &DataAtRisk, now: Timestamp) -> v1::DataForecast {
+    let (cause, remedy) = data.gap.as_ref().map(|gap| explain_gap(state, gap, false)).unwrap_or_default();
     let at_risk = data.last_backup.map(|last| now.since(last));
     let minutes = |duration: Duration| {
         text::exact_duration(Duration::from_mins(duration.as_secs().div_ceil(60).max(1)))

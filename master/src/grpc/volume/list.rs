@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use skein_common::NodeId;
 use skein_master_planner::{
     data_warnings::split_volumes,
+    default_backups::explain_gap,
     mirrors::condition::{self, MirrorCondition},
     volume_backups::protection::{backup_copies, protection_on},
     volume_tasks::VolumePlanner,
@@ -30,14 +31,16 @@ pub(super) async fn list(
     let (reports, planner) = (join_all(asked).await, leader.volumes.planner());
     let (mut response, split) = (v1::ListVolumesResponse::default(), split_volumes(state));
     for (node, found) in reports {
+        let is_unprivileged =
+            leader.measurements.conditions.any(|id, checks| id == node && checks.is_unprivileged);
         match found {
-            Ok(found) => response.volumes.extend(describe(state, &planner, node, found)),
+            Ok(found) => response.volumes.extend(describe(state, &planner, (node, is_unprivileged), found)),
             Err(error) => {
                 // Their state matters most while their node is lost.
                 let own = state.volumes().mirrors().filter(|mirror| mirror.record.primary == node);
                 let names = own.flat_map(|mirror| mirror.definition.current_volumes().cloned());
                 let known = names.map(|name| v1::NodeVolume { name, ..Default::default() }).collect();
-                let described = describe(state, &planner, node, known).into_iter();
+                let described = describe(state, &planner, (node, is_unprivileged), known).into_iter();
                 response.volumes.extend(described.filter(|one| one.replication.is_some()));
                 response
                     .unreached
@@ -68,7 +71,7 @@ fn reason(error: VolumeError) -> String {
 fn describe(
     state: &ClusterState,
     planner: &VolumePlanner,
-    node: NodeId,
+    (node, is_unprivileged): (NodeId, bool),
     mut found: Vec<v1::NodeVolume>,
 ) -> Vec<v1::Volume> {
     let (known, data) = (state.volumes().on_node(node), state.volumes().data_on(node, state.time()));
@@ -108,7 +111,7 @@ fn describe(
                 + last.map_or(0, |at| backup_copies(&planner.state, node, at)),
             unprotected: own
                 .gap
-                .map(|gap| gap.explain())
+                .map(|gap| explain_gap(&planner.state, &gap, is_unprivileged))
                 .map(|(cause, remedy)| v1::BackupGap { cause, remedy }),
             scheduled_replicas: own.scheduled_replicas,
             replicas,

@@ -109,6 +109,8 @@ pub struct PendingCommand {
 #[derive(Debug, Default)]
 pub struct SimUser {
     pub wants_backups_in_cluster: bool,
+    /// Whether the agents report that they can take backups, so that the leader turns them on.
+    pub has_default_backups: bool,
     /// Whether the user has requested or enabled rebalancing.
     pub wants_balance: bool,
     pub open: Option<PendingCommand>,

@@ -15,6 +15,7 @@ async fn run(nodes: usize, story: &str) -> Result<()> {
     let cluster = Deployment::start(1, nodes, &DeploymentSetup::default()).await?;
     fs::write(cluster.directory().join("password"), "a password")?;
     cluster.skein(&["secret", "set", "volume-backup-password", "password"]).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     cluster.skein(&["cluster", "config", "--set", &format!("volume_backups.location={SHARED}")]).await?;
     log_in(&cluster, &["--role", "operator"]).await?;
     for agent in &cluster.agents {

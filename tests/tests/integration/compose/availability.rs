@@ -40,7 +40,7 @@ async fn a_highly_available_project_is_told_what_each_loss_would_do() -> Result<
         assert!(notes.contains(line), "{line}{notes}");
     }
     let report = shop.succeeds("explain availability shop").await?;
-    for text in ["2 of 2 replicas keep running, but it depends on shop_db", "remedy: skein backup enable"] {
+    for text in ["2 of 2 replicas keep running, but it depends on shop_db", "remedy: secure the cluster"] {
         assert!(report.contains(text), "{text}\n{report}");
     }
     let one: Value =

@@ -14,12 +14,11 @@ use crate::{
     failure::Failure,
 };
 
-/// Back up the data of all current and future services on a schedule
+/// Change the schedule or location of volume backups, or turn them on again
 ///
-/// Covers named volumes, and the directories and writable host paths of Compose projects. Each backup pauses the
-/// containers that write to the data for at most 5 seconds. A service with x-skein.backup keeps its own policy, and
-/// x-skein.backup: false excludes it. To omit one host path, add io.skein.backup-omit=TARGET to deploy.labels. The
-/// command takes the first backups, and exits with code 1 if one fails.
+/// Backups are on by default, and need a cluster key and agents that run as root. Each one briefly pauses the
+/// containers that write to the data. x-skein.backup overrides the policy for one service, and x-skein.backup: false
+/// excludes it. The command takes a backup of all data, and exits with code 1 if one fails.
 ///
 /// Two nodes of the cluster store the backups by default. Only a bucket or a directory elsewhere survives the loss of
 /// the site. Both need the secret volume-backup-password, and a bucket also volume-backup-s3.
@@ -47,22 +46,23 @@ pub struct EnableArgs {
     detach: bool,
 }
 
-/// Stop the backups that skein backup enable has scheduled
+/// Turn off the cluster's schedule for volume backups
 ///
-/// Existing backups are kept, and can be restored. Services with x-skein.backup keep their own schedules.
+/// Existing backups are kept, and can be restored. Services with x-skein.backup.schedule keep that schedule.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein backup disable")]
 pub struct DisableArgs {}
 
 pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
-    let (before, after) = configure(app, |old| VolumeBackupConfig {
-        schedule: (args.schedule.as_deref().or(old.active_schedule()))
-            .or(Some(VolumeBackupConfig::DEFAULT_SCHEDULE))
-            .map(str::to_owned),
-        location: args.location.or(old.location).or_else(|| Some(VolumeBackupConfig::IN_CLUSTER.to_owned())),
-        s3_endpoint: args.s3_endpoint.or(old.s3_endpoint),
-        s3_region: args.s3_region.or(old.s3_region),
-        ..old
+    let (before, after) = configure(app, |old| {
+        let old = old.enabled();
+        VolumeBackupConfig {
+            schedule: args.schedule.or(old.schedule),
+            location: args.location.or(old.location),
+            s3_endpoint: args.s3_endpoint.or(old.s3_endpoint),
+            s3_region: args.s3_region.or(old.s3_region),
+            ..old
+        }
     })
     .await?;
     let Some((schedule, location)) = after.active_schedule().zip(after.location.as_deref()) else {
@@ -72,7 +72,8 @@ pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
     if !after.is_in_cluster()
         && let Err(failure) = app.api.volume_backups("", false).await
     {
-        let schedule = before.schedule.or_else(|| Some(VolumeBackupConfig::OFF.to_owned()));
+        // The masters keep a schedule that an update omits.
+        let schedule = before.schedule.or_else(|| Some(VolumeBackupConfig::DEFAULT_SCHEDULE.to_owned()));
         let before = VolumeBackupConfig { schedule, ..before };
         configure(app, |_| before).await?;
         return Err(Failure::Failed(format!(
@@ -104,7 +105,7 @@ async fn take_first_backups(app: &App) -> Result<(), Failure> {
 pub async fn disable(app: &App) -> Result<(), Failure> {
     configure(app, |old| VolumeBackupConfig { schedule: Some(VolumeBackupConfig::OFF.to_owned()), ..old })
         .await?;
-    app.report("backups disabled, except for services with x-skein.backup; existing backups are kept\n")
+    app.report("backups disabled, except for services with their own schedule; existing backups are kept\n")
 }
 
 /// Returns the settings before and after the change.

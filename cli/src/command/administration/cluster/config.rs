@@ -152,7 +152,8 @@ impl SettingKey {
             return Err("change it with skein network switch, which checks each step".into());
         }
         // The masters keep a schedule that an update omits.
-        let text = text.or((self.name == "volume_backups.schedule").then_some(VolumeBackupConfig::OFF));
+        let text =
+            text.or((self.name == "volume_backups.schedule").then_some(VolumeBackupConfig::DEFAULT_SCHEDULE));
         let section =
             self.sections.iter().try_fold(config, |outer, field| outer.get_field_mut(field).as_message_mut());
         let section = section.ok_or("is not a setting")?;
@@ -351,7 +352,7 @@ mod tests {
                 key.write(&mut config, text).unwrap();
                 let sent = reflect(Some(&config.transcode_to().unwrap())).unwrap();
                 // An omitted schedule would keep the current one.
-                let expected = text.or((key.name == "volume_backups.schedule").then_some("off"));
+                let expected = text.or((key.name == "volume_backups.schedule").then_some("@hourly"));
                 assert_eq!(key.read(&sent).as_deref(), expected, "{}", key.name);
             }
         }

@@ -270,6 +270,10 @@ impl Inputs for SimInputs<'_> {
         self.cluster.node_checks(self.leader)
     }
 
+    fn can_back_up(&self) -> bool {
+        self.cluster.user.has_default_backups
+    }
+
     fn take_contacts(&self) -> Contacts {
         self.leader.contacts.take()
     }

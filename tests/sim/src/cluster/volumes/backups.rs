@@ -88,6 +88,10 @@ impl SimCluster {
     }
 
     pub(in crate::cluster) fn enable_backups(&mut self) -> String {
+        if self.user.wants_backups_in_cluster {
+            self.user.has_default_backups = true;
+            return "let the agents take backups".to_owned();
+        }
         let mut config = self.raft.state.settings().config.clone();
         Arc::make_mut(&mut config).volume_backups.schedule = Some("@daily".to_owned());
         self.ask(UserCommand::Send(Arc::new(CommandKind::ConfigureCluster { expected: None, config })));
@@ -97,7 +101,8 @@ impl SimCluster {
     /// Once backups are enabled, a volume to which a container writes has a backup, or a failure that users can see.
     pub(in crate::cluster) fn unconverged_backups(&self) -> Option<String> {
         let state = &self.raft.state;
-        state.settings().config.volume_backups.active_schedule()?;
+        let is_scheduled = state.settings().config.volume_backups.active_schedule().is_some();
+        (is_scheduled || self.user.has_default_backups).then_some(())?;
         let engines = self.nodes.iter().filter(|node| node.is_connected()).map(|node| &node.engine);
         engines.flat_map(|engine| engine.processes().map(move |one| (engine, one))).find_map(
             |(engine, (id, process))| {
