@@ -5,6 +5,7 @@
 
 mod agent_task;
 mod driver;
+mod first_writes;
 mod locations;
 pub mod mirrors;
 mod moves;
@@ -28,7 +29,11 @@ use tokio::{
 };
 
 pub use self::{
-    agent_task::VolumeStreams, driver::TaskOutcome, relay::HolderLinks, removals::Copies, step::snapshot,
+    agent_task::VolumeStreams,
+    driver::TaskOutcome,
+    relay::HolderLinks,
+    removals::Copies,
+    step::{BEFORE_RESTORE, snapshot},
 };
 use self::{
     driver::{AgentCall, TaskNews},

@@ -6778,7 +6778,7 @@ pub struct VerifyVolumeBackups {
     pub sample_bytes: u64,
 }
 /// Saves a replica's volumes as a single backup.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackUpVolumes {
     /// ID of the instance that uses the volumes.
     #[prost(string, tag = "1")]
@@ -6802,6 +6802,12 @@ pub struct BackUpVolumes {
     /// volume has another origin, because it has been deleted and created again.
     #[prost(string, repeated, tag = "10")]
     pub origins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Further Docker volumes, by the names that they get in the backup.
+    #[prost(map = "string, string", tag = "12")]
+    pub anonymous_volumes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// How the data is kept consistent during the backup. If unset, volumes are copied while in use. If the instance must
     /// be stopped, the masters stop it themselves.
     #[prost(oneof = "back_up_volumes::Consistency", tags = "5, 6, 7, 11")]
@@ -7100,6 +7106,9 @@ pub struct VolumeTaskResult {
     /// The result of SurveyNodeStorage.checks_replication.
     #[prost(message, optional, tag = "5")]
     pub replication: ::core::option::Option<ReplicationSupport>,
+    /// For BackUpVolumes, the directories of the saved volumes to which no container had written yet.
+    #[prost(string, repeated, tag = "6")]
+    pub unwritten_directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7141,7 +7150,7 @@ pub struct VolumeBackup {
     /// Files and attributes that could not be saved or, in the result of a restore, restored.
     #[prost(string, repeated, tag = "12")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// How long the writers were frozen. Set only in the result of a backup with the cluster's policy.
+    /// How long the writers were frozen. Set only in the result of a backup with the default method.
     #[prost(message, optional, tag = "13")]
     pub pause: ::core::option::Option<::prost_types::Duration>,
 }
@@ -7535,13 +7544,13 @@ pub struct VolumeReplication {
 /// How a service's volumes are backed up. Each replica has its own backups.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupPolicy {
-    /// The backup schedule, in the format of Schedule.cron. If empty, backups are taken only on request.
+    /// The backup schedule, in the format of Schedule.cron, or `off` for backups on request only. Default: the cluster's.
     #[prost(string, tag = "1")]
     pub cron: ::prost::alloc::string::String,
     /// IANA time zone name, such as Europe/Berlin. Default: UTC.
     #[prost(string, tag = "2")]
     pub time_zone: ::prost::alloc::string::String,
-    /// Sources of the container mounts to back up. Default: all of the container's local volumes.
+    /// Sources of the container mounts to back up. Default: all volumes, including anonymous ones, and all host paths.
     #[prost(string, repeated, tag = "3")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Files and directories that are not backed up, in gitignore syntax and relative to each volume.
@@ -7561,13 +7570,13 @@ pub struct BackupPolicy {
     /// another node in the meantime.
     #[prost(bool, tag = "12")]
     pub unfenced: bool,
-    /// How the data is kept consistent during the backup. If unset, volumes are copied while in use.
-    #[prost(oneof = "backup_policy::Method", tags = "5, 6, 7, 8")]
+    /// How the data is kept consistent during the backup. If unset, its writers are paused briefly.
+    #[prost(oneof = "backup_policy::Method", tags = "5, 6, 7, 8, 13")]
     pub method: ::core::option::Option<backup_policy::Method>,
 }
 /// Nested message and enum types in `BackupPolicy`.
 pub mod backup_policy {
-    /// How the data is kept consistent during the backup. If unset, volumes are copied while in use.
+    /// How the data is kept consistent during the backup. If unset, its writers are paused briefly.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Method {
         /// Backs up the output of a command. Recommended for databases.
@@ -7583,6 +7592,9 @@ pub mod backup_policy {
         /// Stops the instance during the copy.
         #[prost(message, tag = "8")]
         Stop(super::StopInstance),
+        /// Copies the files while they change, so the backup can have a state that no crash could have left.
+        #[prost(message, tag = "13")]
+        Unpaused(super::CopyUnpaused),
     }
 }
 /// Conditions for restoring a replica from its latest backup on another node.
@@ -7632,6 +7644,10 @@ pub struct BackupDump {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StopInstance {}
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CopyUnpaused {}
 /// Routes requests to a service from a shared port that every node's load balancer listens on. If several routes match,
 /// the most specific host wins, then the longest path. Two services cannot have the same route, and a published port
 /// cannot be shared.
@@ -26399,6 +26415,9 @@ pub struct RestoreVolumeBackupRequest {
     /// If `node` is empty, let the scheduler choose a node other than the one that holds the volumes.
     #[prost(bool, tag = "10")]
     pub to_any_node: bool,
+    /// Load a dump without first saving the current data as a backup of `SERVICE.before-restore`.
+    #[prost(bool, tag = "11")]
+    pub overwrite: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreVolumeBackupResponse {

@@ -13,12 +13,14 @@ use std::{
 };
 
 use skein_common::cluster::VolumeBackupConfig;
+use skein_project_files::has_written_files;
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, back_up_volumes::Consistency},
 };
 use skein_volumes_protocol::{
     Backup, BackupOptions, Replica, RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory,
+    pause_exceeded,
 };
 use tokio::sync::watch;
 
@@ -39,17 +41,21 @@ pub(super) async fn back_up(
     task: v1::BackUpVolumes,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, String> {
-    let v1::BackUpVolumes { instance_id, service, slot, volumes, consistency, stack, excludes, origins } =
-        task;
+    let v1::BackUpVolumes { instance_id, service, slot, consistency, stack, excludes, origins, .. } = task;
     let name = if slot == 0 { format!("{service}.{}", node.name) } else { format!("{service}.{slot}") };
     let replica =
         Replica { service, slot, node: node.name.clone(), cluster: node.owner()?.cluster.to_string(), stack };
-    let volumes = match consistency {
-        Some(Consistency::Dump(_)) => Vec::new(),
-        _ => source_directories(node, &volumes).await?,
+    let saved = Vec::from_iter(BTreeSet::from_iter(
+        task.volumes.iter().chain(task.anonymous_volumes.values()).cloned(),
+    ));
+    let (mut volumes, unwritten_directories) = match consistency {
+        Some(Consistency::Dump(_)) => Default::default(),
+        _ => with_unwritten(node, source_directories(node, &saved).await?).await,
     };
+    for (name, source) in task.anonymous_volumes {
+        volumes.iter_mut().filter(|one| one.name == source).for_each(|one| one.name.clone_from(&name));
+    }
     check_origins(node, &name, &origins).await?;
-    let saved: Vec<_> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let mut options = BackupOptions {
         excludes,
         waits_for_start: true,
@@ -61,7 +67,7 @@ pub(super) async fn back_up(
         options.pause_limit = Duration::from_secs(
             stage.max_pause_seconds.unwrap_or(VolumeBackupConfig::DEFAULT_PAUSE_SECONDS).into(),
         );
-        options.has_overrun = node.overruns.is_recent(&saved);
+        options.has_overrun = node.overruns.is_recent(&saved, options.pause_limit);
     }
     let (limit, mut pause) = (options.pause_limit, None);
     if let Some((data_dir, location)) = node.data_dir.clone().zip(Some(repository.location.clone())) {
@@ -109,7 +115,21 @@ pub(super) async fn back_up(
     let _ = input.end().await;
     let mut result = result_with_backups(output.finish(progress).await?);
     result.backups.iter_mut().for_each(|backup| backup.pause = pause);
-    Ok(result)
+    Ok(v1::VolumeTaskResult { unwritten_directories, ..result })
+}
+
+/// Adds the directories that await their first write. Reading a replicated volume can block, so it is never surveyed.
+async fn with_unwritten(
+    node: &VolumeTaskContext,
+    volumes: Vec<VolumeDirectory>,
+) -> (Vec<VolumeDirectory>, Vec<String>) {
+    let local = volumes.iter().filter(|one| !node.replicated_paths.contains_key(&one.name));
+    let mut directories = Vec::from_iter(local.map(|one| one.folder.display().to_string()));
+    let unwritten = blocking(move || {
+        directories.retain(|path| has_written_files(path.as_ref()).is_ok_and(|has_data| !has_data));
+        Ok(directories)
+    });
+    (volumes, unwritten.await.unwrap_or_default())
 }
 
 /// Returns how long the writers were frozen.
@@ -122,8 +142,8 @@ async fn while_staged(
     let writers = without_paused(node, writers(node, volumes).await?).await?;
     let files = (node.program.as_path(), node.data_dir.as_deref());
     let Some(paused) = staging::while_frozen(&*node.runtime, files, &writers, limit, refresh).await? else {
-        node.overruns.record(volumes);
-        return Err(staging::too_long(limit));
+        node.overruns.record(volumes, limit);
+        return Err(pause_exceeded(limit, ""));
     };
     node.overruns.forget(volumes);
     check_writers(node, volumes, &writers).await.map(|()| paused)

@@ -14,7 +14,7 @@ use std::{
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use skein_os::durable_file;
-use skein_volumes_protocol::{RepositoryOperation, STAGING_REMEDY, VolumeDirectory, pause_remedy};
+use skein_volumes_protocol::{RepositoryOperation, STAGING_REMEDY, VolumeDirectory};
 use tokio::time::{Instant, timeout_at};
 
 use super::{VolumeTaskContext, directories::blocking, process};
@@ -73,30 +73,29 @@ pub(super) async fn while_frozen(
     Ok(done.map(|()| began.elapsed()).filter(|pause| *pause < limit))
 }
 
-/// When the last pause of each backup has ended at its limit, by the backup's volumes.
+/// When the last pause of each backup has ended at its limit, and that limit, by the backup's volumes.
 #[derive(Default)]
-pub(super) struct Overruns(Mutex<HashMap<Vec<String>, Instant>>);
+pub(super) struct Overruns(Mutex<HashMap<Vec<String>, (Instant, Duration)>>);
 
 impl Overruns {
     /// The stricter rehearsal after an overrun also rejects pauses that would just fit. Without this expiry, one slow
     /// hour would end their backups.
     const EXPIRY: Duration = Duration::from_hours(2);
 
-    pub(super) fn record(&self, volumes: &[String]) {
-        self.0.lock().insert(volumes.to_vec(), Instant::now());
+    pub(super) fn record(&self, volumes: &[String], limit: Duration) {
+        self.0.lock().insert(volumes.to_vec(), (Instant::now(), limit));
     }
 
     pub(super) fn forget(&self, volumes: &[String]) {
         self.0.lock().remove(volumes);
     }
 
-    pub(super) fn is_recent(&self, volumes: &[String]) -> bool {
-        self.0.lock().get(volumes).is_some_and(|at| at.elapsed() < Self::EXPIRY)
+    pub(super) fn is_recent(&self, volumes: &[String], limit: Duration) -> bool {
+        self.0
+            .lock()
+            .get(volumes)
+            .is_some_and(|(at, exceeded)| at.elapsed() < Self::EXPIRY && limit <= *exceeded)
     }
-}
-
-pub(super) fn too_long(limit: Duration) -> String {
-    format!("a consistent copy needs a pause of over {limit:?}, so none was made: {}", pause_remedy(limit))
 }
 
 struct ThawOnDrop<'a> {
@@ -146,11 +145,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pause_is_tried_again_some_hours_after_an_overrun() {
         let (overruns, volumes) = (Overruns::default(), ["db".to_owned()]);
-        overruns.record(&volumes);
+        let limit = Duration::from_secs(5);
+        overruns.record(&volumes, limit);
+        assert!(!overruns.is_recent(&volumes, limit * 12), "a longer pause gets a trial of its own");
         for is_recent in [true, false] {
             tokio::time::advance(Duration::from_hours(1)).await;
-            assert_eq!(overruns.is_recent(&volumes), is_recent);
+            assert_eq!(overruns.is_recent(&volumes, limit), is_recent);
         }
+    }
+
+    #[test]
+    fn the_masters_recognize_an_overrun() {
+        let limit = Duration::from_secs(5);
+        let reason = format!("n1: {}", skein_volumes_protocol::pause_exceeded(limit, ""));
+        assert_eq!(skein_common::service::BackupPolicy::exceeded_pause(&reason), Some(limit));
     }
 
     #[tokio::test(start_paused = true)]

@@ -23,7 +23,7 @@ use rustic_core::{
     jiff::Timestamp,
     repofile::{BlobType, Node, SnapshotFile},
 };
-use skein_volumes_protocol::{BackupOptions, STAGING_REMEDY, pause_remedy};
+use skein_volumes_protocol::{BackupOptions, STAGING_REMEDY, pause_exceeded};
 
 use crate::{
     content_summary::ContentCounter,
@@ -120,11 +120,7 @@ impl StagingCopy {
                 self.file.copy(&path, &original, found.len()).map_err(|error| not_copied(&path, &error))?;
             }
             if began.elapsed() >= within {
-                return Err(format!(
-                    "a consistent copy needs a pause of over {limit:?}, so none was made (a trial got only to \
-                     file {count}, {path:?}): {}",
-                    pause_remedy(limit)
-                ));
+                return Err(pause_exceeded(limit, &format!(" (a trial got only to file {count}, {path:?})")));
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! The backup policy for a service's volumes: the schedule, which volumes are included, how they are kept consistent
 //! during a backup, and retention.
 //!
-//! Invariant: pure. Without a cron expression, backups are taken only on demand.
+//! Invariant: pure. A spec's policy only overrides fields of the cluster's; `ClusterState::backup_policy` merges them.
 //!
 //! See `master/planner` for which replicas are due, and `ClusterConfig` for where backups are stored.
 
@@ -13,7 +13,7 @@ use super::{
     Mount, Schedule, ServiceSpec,
     schedule::{CalendarError, CronCalendar},
 };
-use crate::{Timestamp, Violations};
+use crate::{Timestamp, Violations, cluster::VolumeBackupConfig};
 
 /// Prevents a mistyped number from retaining every backup.
 const MAX_KEPT: u32 = 1_000;
@@ -23,11 +23,11 @@ const MAX_EXCLUDES: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupPolicy {
-    /// When each replica is backed up; empty = only on demand.
+    /// When each replica is backed up; empty = the cluster's schedule, and `off` = only on demand.
     pub cron: String,
     /// IANA name; empty = UTC.
     pub time_zone: String,
-    /// Sources of mounts of the container; empty = all its local volumes.
+    /// Sources of mounts of the container; empty = all its data.
     pub volumes: Vec<String>,
     /// Files that are not backed up, in gitignore syntax and relative to each volume.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -67,7 +67,7 @@ pub struct BackupKeep {
 /// How the content stays consistent during a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum BackupMethod {
-    /// Volumes are copied while the container uses them.
+    /// The writers are frozen briefly, while a local copy is refreshed.
     #[default]
     Copy,
     /// The output of the `dump` command in the container is the backup, and the `load` command restores it.
@@ -78,6 +78,8 @@ pub enum BackupMethod {
     Pause,
     /// The masters stop the instance during the copy.
     Stop,
+    /// The user has given up consistency: files are copied while they change.
+    Unpaused,
 }
 
 impl Default for BackupKeep {
@@ -97,9 +99,22 @@ impl BackupPolicy {
     /// A prune keeps unused data for 23 hours, because a backup in progress may refer to it.
     pub const MAX_TIMEOUT: Duration = Duration::from_hours(22);
 
+    /// Whether backups are taken without a request. Only meaningful for a policy that is merged with the cluster's.
+    #[must_use]
+    pub fn is_scheduled(&self) -> bool {
+        !self.cron.is_empty() && self.cron != VolumeBackupConfig::OFF
+    }
+
+    /// The limit that a backup has exceeded, if that is the reason for its failure.
+    #[must_use]
+    pub fn exceeded_pause(reason: &str) -> Option<Duration> {
+        let (seconds, _) = reason.split_once("needs a pause of over ")?.1.split_once('s')?;
+        seconds.parse().ok().map(Duration::from_secs)
+    }
+
     fn calendar(&self) -> Option<Result<CronCalendar, CalendarError>> {
         let schedule = Schedule { time_zone: self.time_zone.clone(), ..Schedule::new(self.cron.clone()) };
-        (!self.cron.is_empty()).then(|| CronCalendar::of(&schedule))
+        self.is_scheduled().then(|| CronCalendar::of(&schedule))
     }
 
     /// Returns when the next backup is due: immediately if there is no backup yet, and `None` if there is no schedule.
@@ -140,10 +155,35 @@ impl BackupPolicy {
 }
 
 impl ServiceSpec {
-    /// Whether it has neither a policy of its own, nor opted out.
+    /// Whether it has not opted out of backups.
     #[must_use]
-    pub fn accepts_implicit_backups(&self) -> bool {
-        self.backup.is_none() && self.known_labels().allows_implicit_backups()
+    pub fn accepts_backups(&self) -> bool {
+        self.backup.is_some() || self.known_labels().allows_backups()
+    }
+
+    #[must_use]
+    pub fn backup_method(&self) -> &BackupMethod {
+        self.backup.as_ref().map_or(&BackupMethod::Copy, |policy| &policy.method)
+    }
+
+    /// Whether its backups are the output of a command instead of files.
+    #[must_use]
+    pub fn is_dumped(&self) -> bool {
+        matches!(self.backup_method(), BackupMethod::Dump { .. })
+    }
+
+    /// Whether its backups have the files of all its data, rather than a dump or listed volumes.
+    #[must_use]
+    pub fn saves_all_files(&self) -> bool {
+        !self.is_dumped() && self.backup.as_ref().is_none_or(|policy| policy.volumes.is_empty())
+    }
+
+    /// The local volumes that its backups contain.
+    pub fn saved_volumes(&self) -> impl Iterator<Item = &Mount> {
+        self.local_volumes().filter(|mount| {
+            let is_listed = self.backup.as_ref().is_some_and(|policy| policy.volumes.contains(&mount.source));
+            self.saves_all_files() || is_listed
+        })
     }
 
     /// Whether the user has excluded the host path at this target from backups.
@@ -155,26 +195,6 @@ impl ServiceSpec {
     /// The mounts of the host paths that a backup could contain, whatever its policy is.
     pub fn savable_host_paths(&self) -> impl Iterator<Item = &Mount> {
         self.mounts_where(|storage| storage.is_saved() && storage.is_host_path())
-    }
-
-    /// Whether its policy, or the implicit one, can save host paths. No automatic failover writes to another host's.
-    #[must_use]
-    pub fn can_save_host_paths(&self) -> bool {
-        let saves_all = |policy: &BackupPolicy| {
-            policy.volumes.is_empty()
-                && policy.on_node_loss.is_none()
-                && !matches!(policy.method, BackupMethod::Dump { .. })
-        };
-        self.is_in_project()
-            && !self.mode.is_per_node()
-            && self.savable_host_paths().next().is_some()
-            && self.backup.as_deref().map_or_else(|| self.accepts_implicit_backups(), saves_all)
-    }
-
-    /// Whether it has a policy of its own, which has only host paths to save.
-    #[must_use]
-    pub fn backs_up_only_host_paths(&self) -> bool {
-        self.backup.is_some() && self.can_save_host_paths() && !self.has_local_volumes()
     }
 
     /// Whether a replica may be restored on another node while its own node is down. After a boot, it waits for a
@@ -205,7 +225,7 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     if policy.on_node_loss.is_some() && spec.mode.is_per_node() {
         let text = "instances of a global service are bound to their nodes and cannot fail over";
         found.add("spec.backup.on_node_loss", text);
-    } else if policy.on_node_loss.is_some() && policy.cron.is_empty() {
+    } else if policy.on_node_loss.is_some() && policy.cron == VolumeBackupConfig::OFF {
         found.add(
             "spec.backup.on_node_loss",
             "requires a schedule: without one, the last backup may be stale",
@@ -233,18 +253,11 @@ fn check_volumes(spec: &ServiceSpec, policy: &BackupPolicy, found: &mut Violatio
             found.add(format!("spec.backup.volumes[{position}]"), text);
         }
     }
-    match policy.method {
-        BackupMethod::Dump { .. } if !policy.volumes.is_empty() => {
-            found.add(
-                "spec.backup.volumes",
-                "cannot be combined with dump, which backs up the command's output instead of volumes",
-            );
-        }
-        BackupMethod::Dump { .. } => {}
-        _ if !(spec.has_local_volumes() || spec.can_save_host_paths()) => {
-            found.add("spec.backup", "the service has no local volume: mount one, or set dump and load");
-        }
-        _ => {}
+    if spec.is_dumped() && !policy.volumes.is_empty() {
+        found.add(
+            "spec.backup.volumes",
+            "cannot be combined with dump, which backs up the command's output instead of volumes",
+        );
     }
 }
 
@@ -253,7 +266,7 @@ fn check_programs(method: &BackupMethod, found: &mut Violations) {
     let programs = match method {
         BackupMethod::Dump { dump, load } => vec![("dump", dump), ("load", load)],
         BackupMethod::Hold(command) => vec![("hold", command)],
-        BackupMethod::Copy | BackupMethod::Pause | BackupMethod::Stop => Vec::new(),
+        BackupMethod::Copy | BackupMethod::Pause | BackupMethod::Stop | BackupMethod::Unpaused => Vec::new(),
     };
     for (name, command) in programs {
         if is_missing(command) {
@@ -312,7 +325,7 @@ mod tests {
         }
         let mut empty = spec(none());
         empty.container.mounts.clear();
-        assert_eq!(empty.violations().0[0].field, "spec.backup");
+        assert_eq!(empty.violations().0, [], "its image may declare a volume");
         let job = ServiceSpec { mode: ServiceMode::GlobalJob, ..spec(none()) };
         assert!(
             job.violations().0.iter().any(|one| one.description.starts_with("a job cannot be backed up"))
@@ -338,7 +351,7 @@ mod tests {
         ] {
             assert_eq!(policy.allows_restore_from(backup + hour * hours, backup), is_recent, "{policy:?}");
         }
-        let by_hand = BackupPolicy { cron: String::new(), ..daily.clone() };
+        let by_hand = BackupPolicy { cron: "off".to_owned(), ..daily.clone() };
         let global = ServiceSpec { mode: ServiceMode::Global, ..spec(daily.clone()) };
         for (spec, wrong) in [(spec(daily), 0), (spec(by_hand), 1), (global, 1)] {
             let found = spec.violations().0;

@@ -95,9 +95,9 @@ impl<'a> ServiceLabels<'a> {
         self.boolean(MOVABLE_LABEL)
     }
 
-    /// Whether the cluster's backup schedule may apply to the service.
+    /// Whether the service has not opted out of backups.
     #[must_use]
-    pub fn allows_implicit_backups(self) -> bool {
+    pub fn allows_backups(self) -> bool {
         self.boolean(BACKUP_LABEL).unwrap_or(true)
     }
 
@@ -253,7 +253,7 @@ mod tests {
     #[test]
     fn unusual_values_keep_the_effect_that_they_had_in_earlier_releases() {
         assert_eq!(labeled(MOVABLE_LABEL, "False").known_labels().movable(), None);
-        assert!(labeled(BACKUP_LABEL, "no").known_labels().allows_implicit_backups());
+        assert!(labeled(BACKUP_LABEL, "no").known_labels().allows_backups());
         assert!(!labeled(FOREIGN_WRITERS_LABEL, "yes").known_labels().allows_foreign_writers());
         assert!(labeled(USE_ALIASES_LABEL, "false").known_labels().uses_aliases());
         let spec = labeled(REPLICA_PORTS_LABEL, "80-82,53-54/udp");

@@ -291,8 +291,15 @@ fn restores(run: &DryRun, lost: NodeId) -> BTreeMap<ReplicaKey, Result<(), Strin
         });
         if let Some((target, own)) = target.as_ref().ok().zip(state.service(service)) {
             let volumes = state.volumes().volume_names(own, slot);
-            let work =
-                RestoreWork { service, slot, backup: None, volumes, path: String::new(), lost: Some(lost) };
+            let work = RestoreWork {
+                service,
+                slot,
+                backup: None,
+                volumes,
+                path: String::new(),
+                lost: Some(lost),
+                saves_first: false,
+            };
             // A sharer with a volume of its own still waits for that one.
             let is_covered = |(other, slot): &ReplicaKey| {
                 let names = state.service(*other).map(|other| state.volumes().volume_names(other, *slot));

@@ -12,7 +12,7 @@ use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
     instance::{Instance, Slot},
     node::{Liveness, Node},
-    service::{BackupMethod, BackupPolicy},
+    service::BackupPolicy,
 };
 use skein_master_state::{
     ClusterState,
@@ -37,7 +37,7 @@ pub struct LostReplica {
 
 struct RestoreCandidate<'a> {
     service: &'a Service,
-    policy: &'a BackupPolicy,
+    policy: BackupPolicy,
     instance: &'a Instance,
     origin: &'a Node,
     known: ReplicaBackups,
@@ -70,7 +70,7 @@ fn restore_candidate<'a>(
 ) -> Option<RestoreCandidate<'a>> {
     let service = state.service(instance.service).filter(|service| !service.deleting)?;
     let policy =
-        service.spec.backup.as_deref().filter(|_| state.volumes().mirror_of(&service.spec).is_none())?;
+        state.backup_policy(service).filter(|_| state.volumes().mirror_of(&service.spec).is_none())?;
     let rule = policy.on_node_loss?;
     let known = state.volumes().backups_of(service.id, instance.slot);
     let pinned = state.volumes().pinned_node(service.id, instance.slot);
@@ -102,7 +102,7 @@ pub(crate) fn reserve_for_stopped<'a>(
     for (id, slot, cause) in state.volumes().stopped_slots().filter(|(.., cause)| is_selected(cause)) {
         let pinned = match cause {
             StopCause::Restore { node, .. } | StopCause::Move { node } => Some(*node),
-            StopCause::Backup => state.volumes().data_node(id, slot),
+            StopCause::Backup => state.volumes().content_node(id, slot),
         };
         let is_counted = state.instances_in(id, slot).any(|one| one.occupies() == pinned && !one.lost);
         if let Some(service) =
@@ -141,7 +141,9 @@ pub fn other_node(state: &ClusterState, service: &Service, slot: Slot) -> Result
 /// The node that a restore takes the replica from. Once that is removed, it is among those with stale copies.
 pub(crate) fn previous_nodes(state: &ClusterState, service: ServiceId, slot: Slot) -> BTreeSet<NodeId> {
     let volumes = state.volumes();
-    volumes.data_node(service, slot).map_or_else(|| volumes.former_copies(service, slot), |own| [own].into())
+    volumes
+        .content_node(service, slot)
+        .map_or_else(|| volumes.former_copies(service, slot), |own| [own].into())
 }
 
 /// The nodes to which other data of the replica's stack has moved from its node. A reader of several volumes needs them
@@ -151,7 +153,7 @@ fn successors(state: &ClusterState, service: &Service, slot: Slot) -> BTreeSet<N
     let paths = volumes.host_paths(service);
     let related = state.services().filter(|one| {
         (one.spec.stack() == service.spec.stack()
-            && (one.spec.is_in_project() || state.has_implicit_backups(one)))
+            && (one.spec.is_in_project() || state.backup_policy(one).is_some()))
             || one.spec.data_mounts().any(|mount| paths.iter().any(|path| path.overlaps(&mount.source)))
     });
     let moved = related.filter(|one| !volumes.former_copies(one.id, slot).is_disjoint(&left));
@@ -168,7 +170,7 @@ pub(crate) fn awaiting_node(state: &ClusterState, service: &Service, slot: Slot)
     let is_shared =
         users.any(|(id, other)| *other == slot && state.volumes().stopped_for(*id, slot).is_none());
     let is_up = state.node(node)?.liveness == Liveness::Ready;
-    (is_shared && is_up && state.volumes().data_node(service.id, slot) != Some(node)).then_some(node)
+    (is_shared && is_up && state.volumes().content_node(service.id, slot) != Some(node)).then_some(node)
 }
 
 fn place<'a>(
@@ -179,16 +181,15 @@ fn place<'a>(
     only: Option<NodeId>,
 ) -> Result<NodeId, String> {
     // A dump is loaded into empty volumes, whereas a volume backup overwrites a stale copy.
-    let needs_empty =
-        service.spec.backup.as_ref().is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }));
     let mut former_copies =
-        if needs_empty { state.volumes().stale_copies(service, slot) } else { BTreeSet::new() };
-    // The restore would overwrite the data of a replica whose volumes have the same names.
-    let names = state.volumes().volume_names(service, slot);
-    let collides =
-        |other: &Slot| state.volumes().volume_names(service, *other).iter().any(|name| names.contains(name));
+        if service.spec.is_dumped() { state.volumes().stale_copies(service, slot) } else { BTreeSet::new() };
+    // The restore would overwrite the data of a replica with the same volume names or host paths.
+    let names = state.volumes().restore_contents(service, slot);
+    let collides = |other: &Slot| {
+        state.volumes().restore_contents(service, *other).iter().any(|name| names.contains(name))
+    };
     let slots = state.volumes().known_slots(service.id).into_iter().filter(collides);
-    former_copies.extend(slots.filter_map(|other| state.volumes().data_node(service.id, other)));
+    former_copies.extend(slots.filter_map(|other| state.volumes().content_node(service.id, other)));
     former_copies.extend(state.nodes().map(|node| node.id).filter(|id| only.is_some_and(|only| only != *id)));
     let item = PlacementItem { former_copies, ..PlacementItem::new(InstanceId::from_random(1)) };
     match scheduler

@@ -12,12 +12,14 @@ use skein_common::{
     NodeId, ServiceId, Timestamp,
     instance::{Instance, Slot},
     node::Liveness,
-    service::{BackupPolicy, Mount},
+    service::{BackupMethod, BackupPolicy, Mount},
 };
 use skein_master_state::{ClusterState, state::Service};
 
-/// How long an implicit backup waits for a new instance to become ready.
+/// How long a backup waits for a new instance to become ready.
 const START_WITHIN: Duration = Duration::from_mins(10);
+/// The same for data without any backup, from its last report.
+const FIRST_WITHIN: Duration = Duration::from_secs(45);
 
 /// A replica that is due, and the node that has its volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +36,7 @@ pub struct DueBackup {
 pub fn due(state: &ClusterState, now: Timestamp) -> Vec<DueBackup> {
     let mut found = BTreeMap::new();
     for service in state.services().filter(|service| !service.deleting) {
-        let Some(policy) = state.backup_policy(service).filter(|policy| !policy.cron.is_empty()) else {
+        let Some(policy) = state.backup_policy(service).filter(BackupPolicy::is_scheduled) else {
             continue;
         };
         for (slot, node) in candidates(state, service, now) {
@@ -49,17 +51,21 @@ pub fn due(state: &ClusterState, now: Timestamp) -> Vec<DueBackup> {
     found
 }
 
-/// A replica that is starting may still be preparing its data. The implicit policy runs nothing in the container, so it
-/// also covers replicas that are stopped or unhealthy.
+/// A replica that is starting may still be preparing its data. Only a dump needs a container, so the other methods also
+/// cover replicas that are stopped or unhealthy.
 fn candidates(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<(Slot, NodeId)> {
-    if service.spec.backup.is_some() {
-        let ready = state.instances_of(service.id).filter(|one| one.is_live() && one.is_ready());
-        return ready.filter_map(|one| Some((one.slot, one.node?))).collect();
-    }
-    let is_starting =
-        |one: &Instance| one.is_live() && !one.is_ready() && now < one.created_at + START_WITHIN;
-    let mut replicas = state.volumes().implicit_replicas(service);
-    replicas.retain(|(slot, _)| !state.instances_in(service.id, *slot).any(|one| is_starting(one)));
+    let (volumes, mut replicas) = (state.volumes(), state.volumes().saved_replicas(service));
+    replicas.retain(|&(slot, _)| {
+        let mut live = state.instances_in(service.id, slot).filter(|one| one.is_live());
+        if service.spec.is_dumped() {
+            return live.any(|one| one.is_ready());
+        }
+        let is_urgent = volumes.backups_of(service.id, slot).last.is_none()
+            && *service.spec.backup_method() != BackupMethod::Stop
+            && volumes.data_records(service, slot).iter().all(|one| one.used_at + FIRST_WITHIN <= now);
+        let is_starting = |one: &Instance| !one.is_ready() && now < one.created_at + START_WITHIN;
+        is_urgent || !live.any(|one| is_starting(one))
+    });
     replicas
 }
 
@@ -71,22 +77,28 @@ fn due_since(
 ) -> Option<Timestamp> {
     let known = state.volumes().backups_of(service.id, slot);
     let (scheduled, lacks_data) = (policy.due(known.last, now)?, known.lacks_data());
-    let gained =
-        storage_gained_at(state, service, slot).filter(|at| known.last.is_some_and(|last| last < *at));
-    let scheduled = gained.map_or(scheduled, |at| at.min(scheduled));
-    let since = known.failure.as_ref().map_or(scheduled, |failure| scheduled.max(failure.retry_at()));
-    (since <= now && known.hold().is_none() && !lacks_data).then_some(since)
+    let location = &state.settings().config.volume_backups.location;
+    let relocated = known.latest().filter(|last| last.location != *location).map(|last| last.at);
+    // An anonymous volume is recorded at its first write.
+    let anonymous = state.volumes().saved_anonymous_volumes(service, slot).into_iter();
+    let written =
+        anonymous.filter(|(name, _)| known.saved.as_ref().is_some_and(|one| !one.volumes.contains(name)));
+    let gained = written.map(|(_, one)| one.used_at).chain(storage_gained_at(state, service, slot));
+    let gained = gained.filter(|at| known.last.is_some_and(|last| last < *at));
+    let scheduled = gained.chain(relocated).fold(scheduled, Ord::min);
+    let is_daily = state.volumes().has_outgrown_pause(service, slot);
+    // A backoff could skip the quietest hour.
+    let failure = known.failure.as_ref().filter(|_| !(is_daily && known.exceeded_pause().is_some()));
+    let since = failure.map_or(scheduled, |failure| scheduled.max(failure.retry_at()));
+    let is_due = since <= now && known.hold().is_none() && !lacks_data;
+    (is_due && (!is_daily || state.volumes().allows_long_pause(service, slot, now))).then_some(since)
 }
 
 /// When the service last gained a volume or a saved host path, if the replica is ready with it. Earlier backups lack
-/// that data. A service's own policy may stop the replica, so it keeps to its schedule.
+/// that data.
 fn storage_gained_at(state: &ClusterState, service: &Service, slot: Slot) -> Option<Timestamp> {
-    if service.spec.backup.is_some() {
-        return None;
-    }
     let is_saved = |mount: &Mount| {
-        let storage = mount.storage();
-        (storage.is_saved() && storage.is_volume())
+        service.spec.saved_volumes().any(|one| one.source == mount.source)
             || state.volumes().saved_host_paths(service).iter().any(|path| path.contains(&mount.source))
     };
     let before = service.kept.iter().copied().rfind(|generation| {
@@ -102,7 +114,7 @@ fn storage_gained_at(state: &ClusterState, service: &Service, slot: Slot) -> Opt
 
 #[cfg(test)]
 mod tests {
-    use skein_common::service::{BackupMethod, ServiceSpec};
+    use skein_common::service::ServiceSpec;
     use skein_master_state::{
         CommandKind,
         storage::volume_backups::{VolumeChange, VolumeCommand},

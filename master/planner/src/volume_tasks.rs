@@ -9,6 +9,7 @@
 mod backup;
 pub mod catalog;
 pub mod coverage;
+mod first_write;
 pub mod holders;
 pub mod moves;
 pub mod node_restore;
@@ -18,6 +19,7 @@ pub mod removal;
 mod replication;
 mod restore;
 pub mod restore_request;
+mod resume;
 pub mod retirement;
 mod schedule;
 #[cfg(test)]
@@ -52,6 +54,7 @@ const ATTEMPTS: u32 = 3;
 const REBOOT: Duration = Duration::from_mins(10);
 /// Maximum length of a message in the Raft log.
 const MAX_MESSAGE: usize = 1024;
+const NOT_SAVED: &str = "the current data could not be saved first (to discard it, add --overwrite): ";
 
 pub type ReplicaKey = (ServiceId, Slot);
 
@@ -246,7 +249,7 @@ impl VolumePlanner {
         }
         // Failing now would leave the replica stopped, whereas a retry after the boot completes the restore.
         let origin =
-            task.work.replica().and_then(|(service, slot)| self.state.volumes().data_node(service, slot));
+            task.work.replica().and_then(|(service, slot)| self.state.volumes().content_node(service, slot));
         let awaits_boot = task.step == TaskStep::Writing
             && origin == Some(task.node)
             && self.state.node(task.node).is_some_and(|node| self.now < node.liveness_at + REBOOT);
@@ -334,7 +337,12 @@ impl VolumePlanner {
                 (*service, *slot),
                 VolumeChange::BackupFailed { reason: shortened(reason) },
             ),
-            (VolumeWork::Restore(restore), _) => self.abort_restore(&failed, restore, unchanged),
+            (VolumeWork::Restore(restore), step) => {
+                if (step, outcome) == (TaskStep::Saving, TaskStep::Failed) {
+                    failed.problem = shortened(&format!("{NOT_SAVED}{reason}"));
+                }
+                self.abort_restore(&failed, restore, unchanged)
+            }
             (VolumeWork::Move(work), _) => {
                 failed.work = VolumeWork::Move(self.with_pause(task, work));
                 self.resume_on_source(task, work, unchanged)
@@ -425,8 +433,8 @@ impl VolumePlanner {
         }
     }
 
-    fn policy(&self, service: ServiceId) -> Option<&BackupPolicy> {
-        self.state.service(service)?.spec.backup.as_deref()
+    fn policy(&self, service: ServiceId) -> Option<BackupPolicy> {
+        self.state.backup_policy(self.state.service(service)?)
     }
 
     fn is_ready(&self, (service, slot): ReplicaKey) -> bool {

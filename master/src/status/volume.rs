@@ -39,10 +39,7 @@ pub enum VolumeError {
         "{name} is not ready, so its backup commands cannot run; run skein service ps {service} for details"
     )]
     NotReady { name: String, service: String },
-    #[error(
-        "{name} has no local volumes that backups cover: if it has an anonymous volume, mount it as an external \
-         volume with the name that skein volume ls shows"
-    )]
+    #[error("{name} has no volume or host path with data that backups cover: see skein volume ls")]
     NoVolumes { name: String },
     #[error("{name} has not run on any node yet: choose a node with --to NODE")]
     NoNode { name: String },

@@ -83,7 +83,8 @@ impl LeaderVolumes {
             Box::pin(self.prepare_standbys()),
             Box::pin(self.remove_retired_masters()),
         );
-        stop.run_until_cancelled(futures_util::future::join(driving, upkeep)).await;
+        let first_writes = Box::pin(self.save_first_writes());
+        stop.run_until_cancelled(futures_util::future::join3(driving, upkeep, first_writes)).await;
     }
 
     /// The current input for decisions.

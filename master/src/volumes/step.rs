@@ -16,6 +16,8 @@ use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, repository::repo
 
 /// How much of each replica's latest backup a verification reads back.
 const SAMPLE_BYTES: u64 = 64 << 20;
+/// Follows a service's name in the backups that its restores take, which must not become its latest ones.
+pub const BEFORE_RESTORE: &str = ".before-restore";
 
 impl LeaderVolumes {
     pub(super) async fn call(
@@ -119,8 +121,10 @@ pub(super) fn result(
         Ok(done) => {
             let transferred = done.backups.first().filter(|_| task.step != TaskStep::Opening);
             let warnings = transferred.map(|backup| backup.warnings.clone()).unwrap_or_default();
+            let describe =
+                |backup| Snapshot { unwritten: done.unwritten_directories.clone(), ..snapshot(backup) };
             StepResult::Done {
-                snapshots: done.backups.iter().map(snapshot).collect(),
+                snapshots: done.backups.iter().map(describe).collect(),
                 warnings,
                 moved_aside: done.moved_aside.clone(),
             }
@@ -146,7 +150,18 @@ pub fn snapshot(backup: &v1::VolumeBackup) -> Snapshot {
         backup.clone();
     let created_at = created_at.and_then(|at| timestamp_from_wire("created_at", at).ok()).unwrap_or_default();
     let pause = backup.pause.and_then(|pause| pause.try_into().ok()).unwrap_or_default();
-    Snapshot { id, created_at, cluster: cluster_id, stack, service, slot, node, volumes, pause }
+    Snapshot {
+        id,
+        created_at,
+        cluster: cluster_id,
+        stack,
+        service,
+        slot,
+        node,
+        volumes,
+        pause,
+        unwritten: Vec::new(),
+    }
 }
 
 fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeError> {
@@ -159,7 +174,7 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
         (VolumeWork::Backup { service, slot, .. }, _) => {
             Task::BackUp(back_up(planner, task, (service, slot))?)
         }
-        (VolumeWork::Restore(work), TaskStep::Loading) => {
+        (VolumeWork::Restore(work), TaskStep::Saving | TaskStep::Loading) => {
             let replica = (work.service, work.slot);
             let policy = service(state, replica)?.spec.backup.as_deref();
             let Some(BackupMethod::Dump { load, .. }) = policy.map(|policy| &policy.method) else {
@@ -173,7 +188,15 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
                     task.target
                 ))
             })?;
-            Task::Restore(v1::RestoreVolumes { load, instance_id, ..restore })
+            if task.step == TaskStep::Saving {
+                let dump = back_up(planner, task, replica)?;
+                Task::BackUp(v1::BackUpVolumes {
+                    service: format!("{}{BEFORE_RESTORE}", dump.service),
+                    ..dump
+                })
+            } else {
+                Task::Restore(v1::RestoreVolumes { load, instance_id, ..restore })
+            }
         }
         (VolumeWork::Restore(work), step) => {
             let only_missing = step == TaskStep::Copying;
@@ -220,30 +243,35 @@ fn back_up(
     let state = &*planner.state;
     let service = service(state, replica)?;
     let policy = service.spec.backup.as_deref().cloned().unwrap_or_default();
+    let (instance, limit) =
+        (ready_instance(state, task, replica), state.volumes().pause_limit(service, replica.1));
     let consistency = match policy.method {
-        BackupMethod::Copy | BackupMethod::Stop => None,
+        BackupMethod::Stop | BackupMethod::Unpaused => None,
         BackupMethod::Dump { dump, .. } => Some(Consistency::Dump(v1::ContainerProgram { command: dump })),
-        BackupMethod::Hold(command) => Some(Consistency::Hold(v1::ContainerProgram { command })),
-        BackupMethod::Pause => Some(Consistency::Pause(v1::PauseContainer {})),
-    };
-    let instance = ready_instance(state, task, replica);
-    let volumes = match task.work {
-        VolumeWork::Backup { omits_host_paths: true, .. } => {
-            state.volumes().saved_volumes(service, replica.1, task.node)
+        BackupMethod::Hold(command) if instance.is_ok() => {
+            Some(Consistency::Hold(v1::ContainerProgram { command }))
         }
-        _ => state.volumes().backup_contents(service, replica.1, task.node),
+        BackupMethod::Pause if instance.is_ok() => Some(Consistency::Pause(v1::PauseContainer {})),
+        // Only the brief pause works for a replica that is stopped or unhealthy.
+        BackupMethod::Copy | BackupMethod::Hold(_) | BackupMethod::Pause => {
+            Some(Consistency::Stage(v1::StageVolumes { max_pause_seconds: limit.as_secs().try_into().ok() }))
+        }
     };
-    let stage =
-        v1::StageVolumes { max_pause_seconds: state.settings().config.volume_backups.max_pause_seconds };
+    let mut volumes = state.volumes().saved_volumes(service, replica.1, task.node);
+    if !matches!(task.work, VolumeWork::Backup { omits_host_paths: true, .. }) {
+        volumes.extend(state.volumes().saved_host_paths(service).into_iter().map(|path| path.name));
+    }
+    let anonymous = state.volumes().saved_anonymous_volumes(service, replica.1).into_iter();
     let known = planner.expected_origins(task).map_err(VolumeError::Rejected)?;
     let origins = volumes.iter().filter_map(|name| Some(format!("{name}={}", known.get(name.as_str())?)));
     Ok(v1::BackUpVolumes {
         origins: origins.collect(),
-        instance_id: if consistency.is_some() { instance? } else { instance.unwrap_or_default() },
+        instance_id: if service.spec.is_dumped() { instance? } else { instance.unwrap_or_default() },
         service: service.spec.name.clone(),
         slot: number(replica.1),
         volumes,
-        consistency: consistency.or(state.has_implicit_backups(service).then_some(Consistency::Stage(stage))),
+        anonymous_volumes: anonymous.map(|(name, one)| (name, one.source.clone())).collect(),
+        consistency,
         stack: task.stack.clone(),
         excludes: policy.exclude,
     })

@@ -559,6 +559,8 @@ async fn lose_a_node(method: BackupMethod) {
         state().volumes().backups_of(service, Slot::Number(1)).last
     })
     .await;
+    let is_consistent = |(_, one): &(_, v1::VolumeTask)| matches!(&one.task, Some(Task::BackUp(task)) if task.consistency.is_some());
+    assert!(repository.lock().unwrap().tasks.iter().any(is_consistent), "its schedule keeps the pause");
     let home = ready(&master).await;
     let (lost, other) = if home == "n1" { (0, "n2") } else { (1, "n1") };
     agents[lost].abort();

@@ -27,16 +27,18 @@ pub const INHERITED_ENVIRONMENT: [&str; 8] = [
     "SSL_CERT_DIR",
 ];
 
-/// What to do about data that cannot be staged. A policy without a schedule would take no backups.
-pub const STAGING_REMEDY: &str = "give the service its own policy, such as x-skein: { backup: { schedule: '@daily', dump: \
-     COMMAND, load: COMMAND } } or { schedule: '@daily', stop: true }; to omit a host path, add \
-     io.skein.backup-omit=TARGET to deploy.labels";
+/// What to do about data that cannot be staged.
+pub const STAGING_REMEDY: &str = "use another method, such as x-skein: { backup: { dump: COMMAND, load: COMMAND } } or \
+     { schedule: '@daily', stop: true }; to omit a host path, add io.skein.backup-omit=TARGET to deploy.labels";
 
-/// What to do about data that needs more than this pause.
+/// The error for data that needs more than this pause. The masters read the limit from it, and then allow a longer one.
 #[must_use]
-pub fn pause_remedy(limit: Duration) -> String {
+pub fn pause_exceeded(limit: Duration, detail: &str) -> String {
     let longer = (2 * limit.as_secs()).min(300);
-    format!("run skein cluster config --set volume_backups.max_pause_seconds={longer}, or {STAGING_REMEDY}")
+    format!(
+        "a consistent copy needs a pause of over {limit:?}, so none was made{detail}: run skein cluster config --set \
+         volume_backups.max_pause_seconds={longer}, or {STAGING_REMEDY}"
+    )
 }
 
 /// The first message to the process.

@@ -144,8 +144,7 @@ fn is_recreation(old: &Service, new: &Service) -> bool {
 
 /// Reports a stack's first data, and new services whose earlier data has backups.
 async fn report_new_data(app: &App, stack: &Stack, known: &[Service]) {
-    let is_implicit =
-        |spec: &ServiceSpec| spec.accepts_implicit_backups() && spec.data_mounts().next().is_some();
+    let is_implicit = |spec: &ServiceSpec| spec.accepts_backups() && spec.data_mounts().next().is_some();
     let new = || {
         stack
             .services

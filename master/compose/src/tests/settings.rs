@@ -434,12 +434,14 @@ fn backup_policy_uses_compose_volume_names() {
     let expected = BackupPolicy {
         time_zone: "Europe/Berlin".to_owned(),
         volumes: words("own shop_data"),
-        keep: BackupKeep { last: 0, daily: 3, weekly: 0, monthly: 0 },
+        keep: BackupKeep { daily: 3, ..BackupKeep::default() },
         method: BackupMethod::Hold(words("sh -c x")),
         ..daily
     };
     assert_eq!(read(whole), expected);
     assert_eq!(read("{ stop: true, pause: false }").method, BackupMethod::Stop);
+    assert_eq!(read("{ pause: false }").method, BackupMethod::Unpaused);
+    assert!(read("{ on_node_loss: restore }").cron.is_empty() && !read("{ schedule: off }").is_scheduled());
     assert_eq!((read("{ fence: false }").unfenced, read("{ fence: true }").unfenced), (true, false));
     let dump = BackupMethod::Dump { dump: words("dump -a"), load: words("load") };
     assert_eq!(read("{ dump: dump -a, load: [load] }").method, dump);
@@ -449,13 +451,13 @@ fn backup_policy_uses_compose_volume_names() {
     let expected = Some(NodeLossRestore { after, max_age });
     assert_eq!(rule("{ restore_after: 30m, max_age: 2h }"), expected);
     for (backup, then) in [
-        ("{ on_node_loss: restore }", "x-skein.backup.on_node_loss: requires a schedule"),
+        ("{ schedule: off, on_node_loss: restore }", "x-skein.backup.on_node_loss: requires a schedule"),
         ("often", "services.web.x-skein.backup: \"often\" is not a valid cron expression"),
         ("{ schedule: '@daily', time_zone: X }", "x-skein.backup.time_zone: \"X\" is not a time zone"),
         ("{ volumes: date }", "x-skein.backup.volumes: the volume date is not declared"),
         ("{ dump: x }", "x-skein.backup: dump and load must be set together"),
         ("{ pause: true, stop: true }", "x-skein.backup: expected at most one of"),
-        ("{ keep: { daily: 0 } }", "x-skein.backup.keep: no backup would be kept"),
+        ("{ keep: { last: 0, daily: 0, weekly: 0 } }", "x-skein.backup.keep: no backup would be kept"),
     ] {
         let said = findings(&text(backup));
         assert!(said.contains(then), "{backup}: {said}");

@@ -90,17 +90,20 @@ fn write_backups(
         return;
     }
     let live = state.instances_of(service.id).filter(|instance| instance.is_live());
-    let mut slots: Vec<_> = live.map(|instance| instance.slot).collect();
-    let mut known: Vec<_> = slots.iter().map(|slot| state.volumes().backups_of(service.id, *slot)).collect();
+    let known: Vec<_> = live.map(|instance| state.volumes().backups_of(service.id, instance.slot)).collect();
     if known.iter().any(|one| *one != Default::default()) {
         let has_failed = known.iter().any(|one| one.incomplete || one.failed_restore.is_some());
         samples.put_bool("skein_service_restore_failed", labels, has_failed);
     }
-    let Some(policy) = policy.filter(|policy| !policy.cron.is_empty()) else { return };
-    if service.spec.backup.is_none() {
-        slots = state.volumes().implicit_replicas(service).into_iter().map(|(slot, _)| slot).collect();
-        known = slots.iter().map(|slot| state.volumes().backups_of(service.id, *slot)).collect();
+    if policy.is_none_or(|policy| !policy.is_scheduled()) {
+        return;
     }
+    let slots: Vec<_> = match service.spec.is_dumped() {
+        // A replica that cannot be placed misses its dumps, too.
+        true => state.instances_of(service.id).filter(|one| one.is_live()).map(|one| one.slot).collect(),
+        false => state.volumes().saved_replicas(service).into_iter().map(|(slot, _)| slot).collect(),
+    };
+    let known: Vec<_> = slots.iter().map(|slot| state.volumes().backups_of(service.id, *slot)).collect();
     let is_suspended = state.settings().may_share_backups
         || slots.iter().zip(&known).any(|(slot, one)| match one.last {
             Some(_) => {
@@ -110,18 +113,20 @@ fn write_backups(
             None => one.failure.is_some(),
         });
     samples.put_bool("skein_service_backup_suspended", labels, is_suspended);
-    if let Some(pause) = known.iter().filter_map(|one| Some(one.latest()?.pause)).max() {
+    if let Some(pause) =
+        known.iter().filter_map(|one| one.latest().map(|last| last.pause).max(one.exceeded_pause())).max()
+    {
         let limit = state.settings().config.volume_backups.max_pause_seconds();
         samples.put("skein_service_backup_pause_ratio", labels, pause.as_secs_f64() / f64::from(limit));
     }
     let seconds = |at: Timestamp| at.unix_ms() / 1_000;
     let last = known.iter().map(|one| one.last).min().flatten();
     samples.known("skein_service_backup_last_success_timestamp_seconds", labels, last.map(seconds));
-    let since = known.iter().map(|one| {
+    let overdue = slots.iter().zip(&known).filter_map(|(slot, one)| {
         let failure = one.failure.as_ref().map(|failure| failure.since);
-        one.last.or(failure).unwrap_or(service.updated_at)
+        state.volumes().backup_overdue_at(service, *slot, one.last.or(failure).unwrap_or(service.updated_at))
     });
-    let overdue = since.min().and_then(|since| policy.overdue(since));
+    let overdue = overdue.min();
     samples.known("skein_service_backup_overdue_timestamp_seconds", labels, overdue.map(seconds));
 }
 

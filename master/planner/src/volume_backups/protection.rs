@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::{NodeId, Timestamp, instance::Slot, service::BackupMethod};
+use skein_common::{NodeId, Timestamp, instance::Slot};
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataNeed, NodeData, Service},
@@ -16,7 +16,7 @@ pub struct DataProtection {
     pub last_backup: Option<Timestamp>,
     /// `None` = it is protected.
     pub gap: Option<BackupGap>,
-    /// The replicas whose implicit backups contain it.
+    /// The replicas whose backups on the cluster's schedule contain it.
     pub scheduled_replicas: Vec<String>,
 }
 
@@ -32,7 +32,6 @@ pub enum BackupGap {
         replica: String,
     },
     OptedOut,
-    NoSchedule,
     Omitted,
     Disabled,
     /// The replica leaves the backup to another user of the data.
@@ -58,9 +57,7 @@ impl BackupGap {
                 "add a node, or run skein backup enable --location s3://BUCKET/PREFIX",
             ),
             Self::OptedOut => ("its service excludes it", ""),
-            Self::NoSchedule => {
-                ("x-skein.backup has no schedule", "add a schedule, or remove x-skein.backup")
-            }
+
             Self::Omitted => (
                 "backups do not cover this mount",
                 "keep the data in a named volume, or list its path in x-skein.data.disposable",
@@ -129,14 +126,13 @@ fn of_replica(
 ) -> DataProtection {
     let (volumes, spec, replica) = (state.volumes(), &service.spec, data.owner.clone());
     let (policy, known) = (state.backup_policy(service), volumes.backups_of(service.id, slot));
-    let is_saved = policy.as_ref().is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }))
-        || volumes.saved_volumes(service, slot, node).contains(&data.source)
-        || volumes.saved_host_paths(service).iter().any(|path| path.contains(&data.source));
-    let is_scheduled = is_saved && volumes.implicit_replicas(service).contains(&(slot, node));
-    let scheduled_replicas = Vec::from_iter(is_scheduled.then(|| replica.clone()));
+    let name = volumes.name_in_backup(service, slot, node, &data.source);
+    let (is_saved, name) = (name.is_some() || spec.is_dumped(), name.unwrap_or_default());
+    let is_scheduled = is_saved && volumes.saved_replicas(service).contains(&(slot, node));
     let config = &state.settings().config.volume_backups;
-    let path = volumes.saved_host_paths(service).into_iter().find(|path| path.contains(&data.source));
-    let name = path.map_or_else(|| data.source.clone(), |path| path.name);
+    let has_own_schedule = spec.backup.as_ref().is_some_and(|own| !own.cron.is_empty());
+    let is_listed = is_scheduled && !has_own_schedule && config.active_schedule().is_some();
+    let scheduled_replicas = Vec::from_iter(is_listed.then(|| replica.clone()));
     let last_backup = match known.latest() {
         Some(last) if last.location != config.location => None,
         Some(last) if !last.volumes.is_empty() && !last.volumes.contains(&name) => {
@@ -144,29 +140,30 @@ fn of_replica(
         }
         _ => known.last,
     };
-    let last_backup = last_backup.filter(|_| is_saved && volumes.data_node(service.id, slot) == Some(node));
+    let last_backup =
+        last_backup.filter(|_| is_saved && volumes.content_node(service.id, slot) == Some(node));
     // A backup that omits the host paths counts as failed, but protects the volumes.
     let is_spared = known.latest().is_some_and(|last| last.omits_host_paths && last.volumes.contains(&name));
-    let is_omitted =
-        spec.data_mounts().any(|one| one.source == data.source && spec.omits_from_backups(&one.target));
+    let is_omitted = volumes
+        .data_records(service, slot)
+        .iter()
+        .any(|one| one.source == data.source && spec.omits_from_backups(&one.target));
     // The schedule includes a restored replica only once it has started on its new node.
     let is_just_restored =
         last_backup.is_some() && volumes.data_records(service, slot).iter().all(|one| one.node != node);
+    let overdue_at = last_backup.and_then(|at| volumes.backup_overdue_at(service, slot, at));
     let gap = match (policy, known.failure.filter(|_| !is_spared)) {
         _ if is_omitted && !is_saved => Some(BackupGap::OptedOut),
-        (None, _) if !spec.accepts_implicit_backups() => Some(BackupGap::OptedOut),
+        (None, _) if !spec.accepts_backups() => Some(BackupGap::OptedOut),
         (None, _) if config.active_schedule().is_none() => Some(BackupGap::Disabled),
         (None, _) => Some(BackupGap::Omitted),
         _ if !is_saved && data.kind == DataKind::Volume => Some(BackupGap::OptedOut),
         _ if !is_saved => Some(BackupGap::Omitted),
-        (Some(policy), _) if policy.cron.is_empty() => Some(BackupGap::NoSchedule),
-        _ if spec.backup.is_none() && !is_scheduled && !is_just_restored => {
-            Some(BackupGap::Shared { replica })
-        }
+        (Some(policy), _) if policy.cron.is_empty() => Some(BackupGap::Disabled),
+        (Some(policy), _) if !policy.is_scheduled() => Some(BackupGap::OptedOut),
+        _ if !spec.is_dumped() && !is_scheduled && !is_just_restored => Some(BackupGap::Shared { replica }),
         (_, Some(failure)) => Some(BackupGap::Failed { replica, reason: failure.reason }),
-        (Some(policy), _) if last_backup.and_then(|at| policy.overdue(at)).is_none_or(|at| at < now) => {
-            Some(BackupGap::Pending { replica })
-        }
+        _ if overdue_at.is_none_or(|at| at < now) => Some(BackupGap::Pending { replica }),
         _ => last_backup.filter(|at| backup_copies(state, node, *at) == 0).map(|_| BackupGap::NoOtherNode),
     };
     DataProtection { last_backup, gap, scheduled_replicas }

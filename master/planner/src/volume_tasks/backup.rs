@@ -14,6 +14,7 @@ use skein_common::{
     service::{BackupMethod, ServiceSpec},
 };
 use skein_master_state::{
+    FeatureLevel,
     state::DataKind,
     storage::{
         volume_backups::{SavedBackup, StopCause, VolumeChange},
@@ -24,9 +25,7 @@ use skein_master_state::{
 use super::{
     ReplicaKey, Transition, VolumePlanner,
     catalog::{Snapshot, unrestored},
-    change,
-    coverage::incompleteness,
-    shortened,
+    change, shortened,
 };
 
 /// Each attempt to save a host path may fill the repository. If that has never succeeded, or not for long, it is
@@ -47,7 +46,7 @@ impl VolumePlanner {
             return self.fail(task, &reason);
         }
         // A restore may have moved the replica while the task was queued.
-        match self.state.volumes().data_node(service, slot) {
+        match self.state.volumes().content_node(service, slot) {
             Some(node) => self.enter(&VolumeTask { node, ..task.clone() }, TaskStep::Opening, Vec::new()),
             None => self.fail(task, &format!("{name} has no volumes on any node")),
         }
@@ -151,7 +150,9 @@ impl VolumePlanner {
     pub(super) fn should_omit_host_paths(&self, (id, slot): ReplicaKey, node: NodeId) -> bool {
         let (volumes, known) = (self.state.volumes(), self.state.volumes().backups_of(id, slot));
         let has_both = self.state.service(id).is_some_and(|one| {
-            !volumes.saved_host_paths(one).is_empty() && !volumes.saved_volumes(one, slot, node).is_empty()
+            let paths = volumes.saved_host_paths(one).len();
+            (1..volumes.backup_contents(one, slot, node).len()).contains(&paths)
+                && !volumes.has_outgrown_pause(one, slot)
         });
         let period = |at: Timestamp| u128::from(at.unix_ms()) / COMPLETE_ATTEMPT_EVERY.as_millis();
         let is_recent = known.latest().is_some_and(|last| {
@@ -170,8 +171,15 @@ impl VolumePlanner {
         let omits_host_paths = matches!(task.work, VolumeWork::Backup { omits_host_paths: true, .. });
         if let Some(saved) = saved {
             let earlier = known.latest().map_or(known.last, |last| last.complete_at);
+            // A directory that has had data before, such as a spool, would otherwise be saved each time that it fills.
+            let before = known.latest().filter(|last| last.volumes == saved.volumes);
+            let unwritten = saved.unwritten.iter().filter(|directory| {
+                self.state.level() >= FeatureLevel::EIGHTH
+                    && before.is_none_or(|last| last.unwritten.contains(directory))
+            });
             let backup = SavedBackup {
                 at,
+                unwritten: unwritten.cloned().collect(),
                 location: self.state.settings().config.volume_backups.location.clone(),
                 volumes: saved.volumes.clone(),
                 pause: saved.pause,
@@ -183,9 +191,7 @@ impl VolumePlanner {
         let omission = known.failure.filter(|_| omits_host_paths).map(|failure| {
             format!("{HOST_PATHS_OMITTED}{}", failure.reason.trim_start_matches(HOST_PATHS_OMITTED))
         });
-        let Some(problem) =
-            omission.or_else(|| incompleteness(&self.state, replica)).as_deref().map(shortened)
-        else {
+        let Some(problem) = omission.as_deref().map(shortened) else {
             return self.enter(task, TaskStep::Succeeded, effects);
         };
         effects.push(change(replica, VolumeChange::BackupFailed { reason: problem.clone() }));
@@ -216,7 +222,7 @@ impl VolumePlanner {
                 .map(|other| state.volumes().volume_names(other, *slot))
                 .unwrap_or_default();
             **cause == StopCause::Backup
-                && state.volumes().data_node(*id, *slot).is_none_or(|origin| origin == node)
+                && state.volumes().content_node(*id, *slot).is_none_or(|origin| origin == node)
                 && (volumes.iter().any(|name| saved.contains(name))
                     || state.service(*id).is_some_and(|other| writes_path(&other.spec)))
         };

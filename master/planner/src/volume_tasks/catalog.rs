@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use skein_common::{Timestamp, instance::Slot};
-use skein_master_state::{ClusterState, storage::volume_tasks::BackupSource};
+use skein_master_state::{
+    ClusterState, state::volumes::anonymous_target, storage::volume_tasks::BackupSource,
+};
 
 use super::ReplicaKey;
 
@@ -23,6 +25,8 @@ pub struct Snapshot {
     pub volumes: Vec<String>,
     /// Known only for a backup that has just been saved.
     pub pause: Duration,
+    /// Likewise: the directories to which no container had written.
+    pub unwritten: Vec<String>,
 }
 
 impl Snapshot {
@@ -90,7 +94,8 @@ pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapsh
     let has_true_date = |one: &Snapshot| !state.is_in_future(one.created_at);
     let latest = own.max_by_key(|one| (one.is_local(state), has_true_date(one), one.created_at))?;
     // An agent may have saved these very volumes without the masters learning of it.
-    let node = state.volumes().data_node(service, slot).filter(|node| state.node_name(*node) == latest.node);
+    let node =
+        state.volumes().content_node(service, slot).filter(|node| state.node_name(*node) == latest.node);
     let mut there = state.instances_in(service, slot).filter(|one| node.is_some() && one.node == node);
     let mut records = state.volumes().data_records(state.service(service)?, slot).iter();
     let was_recreated = known.diverged
@@ -100,9 +105,12 @@ pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapsh
     let has_same_paths =
         node.and_then(|id| state.node(id)).is_some_and(|node| node.created_at < latest.created_at)
             && state.service(service).is_some_and(|one| {
-                !state.volumes().saved_host_paths(one).is_empty() && !one.spec.has_local_volumes()
-            })
-            && latest.volumes == state.volumes().needed_contents(state.service(service)?, slot);
+                let paths = state.volumes().saved_host_paths(one);
+                let saved = latest.volumes.iter().filter(|name| anonymous_target(name).is_none());
+                !paths.is_empty()
+                    && !one.spec.has_local_volumes()
+                    && saved.eq(paths.iter().map(|path| &path.name))
+            });
     if latest.is_local(state) && !was_recreated && (was_running || has_same_paths) {
         return None;
     }

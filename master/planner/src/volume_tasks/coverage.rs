@@ -2,13 +2,10 @@
 //!
 //! Invariant: a dump writes no volume, so it never moves a volume that has backups of its own.
 
-use skein_common::{
-    NodeId,
-    service::{BackupMethod, KeepsNode},
-};
+use skein_common::{NodeId, service::KeepsNode};
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataRecord, volumes::is_inside_saved_volume},
+    state::{DataKind, DataRecord},
     storage::volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
@@ -19,40 +16,24 @@ fn current_data(state: &ClusterState, (id, slot): ReplicaKey) -> Vec<&DataRecord
     state.service(id).map(|service| state.volumes().data_in_use(service, slot)).unwrap_or_default()
 }
 
-/// Why a backup that was saved does not count as a success. Data next to the saved volumes only raises an alert,
-/// because it is often just configuration.
-pub(super) fn incompleteness(state: &ClusterState, (id, slot): ReplicaKey) -> Option<String> {
-    let service = state.service(id)?;
-    let mut missing = state.volumes().missing_from_backups(service, slot);
-    missing.retain(|one| is_inside_saved_volume(&service.spec, one));
-    let describe = |one: &&DataRecord| format!("{} ({} {})", one.target, one.kind, one.source);
-    let paths: Vec<_> = missing.iter().map(describe).collect();
-    (!paths.is_empty()).then(|| {
-        format!(
-            "the named volumes were saved, but the backup does not contain {}: keep that data in a named volume, or \
-             list the path in x-skein.data.disposable",
-            paths.join(", ")
-        )
-    })
-}
-
-/// Describes the replica's data that a backup of its named volumes does not contain.
+/// Describes the replica's anonymous volumes and host paths that a backup of its files does not contain.
 #[must_use]
 pub fn unsaved_data(state: &ClusterState, replica: ReplicaKey) -> Vec<String> {
-    let policy = state.service(replica.0).and_then(|service| service.spec.backup.as_ref());
-    if policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. })) {
+    let Some(service) = state.service(replica.0).filter(|one| !one.spec.is_dumped()) else {
         return Vec::new();
-    }
+    };
     let describe = |DataRecord { kind, source, target, .. }: &DataRecord| {
         format!(
             "the backup does not contain {target} ({kind} {source}): keep that data in a named volume, or list \
              the path in x-skein.data.disposable"
         )
     };
-    let saved = state.service(replica.0).map(|one| state.volumes().saved_host_paths(one)).unwrap_or_default();
+    let is_saved = |one: &DataRecord| {
+        state.volumes().name_in_backup(service, replica.1, one.node, &one.source).is_some()
+    };
     current_data(state, replica)
         .into_iter()
-        .filter(|one| one.kind != DataKind::Volume && !saved.iter().any(|path| path.contains(&one.source)))
+        .filter(|one| one.kind != DataKind::Volume && !is_saved(one))
         .map(describe)
         .collect()
 }
@@ -86,7 +67,7 @@ fn check_other_data(state: &ClusterState, restore: &RestoreWork) -> Result<(), S
 /// Whether only the replica's own backups can bring its data to the node.
 pub(super) fn needs_own_restore(state: &ClusterState, (id, slot): ReplicaKey, node: NodeId) -> bool {
     let known = state.volumes().backups_of(id, slot);
-    let is_elsewhere = state.volumes().data_node(id, slot).is_some_and(|own| own != node);
+    let is_elsewhere = state.volumes().content_node(id, slot).is_some_and(|own| own != node);
     (known.last.is_some() && is_elsewhere)
         || (known.lacks_data() && state.service(id).is_some_and(|service| service.spec.backup.is_some()))
 }
@@ -99,7 +80,7 @@ pub(super) fn has_arrived(state: &ClusterState, (id, slot): ReplicaKey, name: &S
     let origins = previous_nodes(state, id, slot);
     state.services_of_stack(service.spec.stack()).any(|other| {
         volumes.known_slots(other.id).into_iter().any(|slot| {
-            volumes.data_node(other.id, slot) == Some(node)
+            volumes.content_node(other.id, slot) == Some(node)
                 && !volumes.lacks_data(other.id, slot)
                 && !volumes.former_copies(other.id, slot).is_disjoint(&origins)
                 && volumes.backup_contents(other, slot, node).contains(name)
@@ -173,12 +154,18 @@ pub(super) fn check_failover(
         };
         has_data && !restore.volumes.contains(volume) && !present.is_used(volume)
     });
-    missing.map_or(Ok(()), |(volume, mount)| {
+    let unnamed = state.volumes().data_in_use(service, restore.slot).into_iter().find(|one| {
+        let name = state.volumes().name_in_backup(service, restore.slot, one.node, &one.source);
+        let saved = restore.backup.iter().flat_map(|backup| &backup.volumes);
+        one.kind != DataKind::Volume && name.is_some_and(|name| saved.into_iter().all(|other| *other != name))
+    });
+    let missing = missing.map(|(volume, mount)| (format!("volume {volume}"), &mount.target));
+    let missing = missing.or(unnamed.map(|one| (format!("{} {}", one.kind, one.source), &one.target)));
+    missing.map_or(Ok(()), |(data, target)| {
         Err(format!(
-            "its latest backup lacks the volume {volume}: to start without that data, run skein volume restore {} \
-             --to NODE, or list {} in x-skein.data.disposable",
+            "its latest backup lacks the {data}: to start without that data, run skein volume restore {} --to NODE, or \
+             list {target} in x-skein.data.disposable",
             state.slot_name(service, restore.slot),
-            mount.target
         ))
     })
 }
@@ -237,7 +224,7 @@ pub(super) fn check_read_only(
     })
 }
 
-/// The host paths that a restore would write on a node where the project has never used them. Any files there belong to
+/// The host paths that a restore would write on a node where the stack has never used them. Any files there belong to
 /// something else, or are on a shared file system.
 #[must_use]
 pub fn unclaimed_host_paths(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> Vec<String> {
@@ -271,9 +258,9 @@ pub fn omissions(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> V
     let service = state.service(restore.service).filter(|_| has_volumes && restore.path.is_empty());
     let Some(service) = service else { return Vec::new() };
     let (name, present) = (state.slot_name(service, restore.slot), state.volumes().on_node(node));
-    let moves = state.volumes().data_node(service.id, restore.slot) != Some(node);
+    let moves = state.volumes().content_node(service.id, restore.slot) != Some(node);
     let mut missing = match moves {
-        true => state.volumes().needed_contents(service, restore.slot),
+        true => state.volumes().restore_contents(service, restore.slot),
         false => state.volumes().volume_names(service, restore.slot),
     };
     missing.retain(|volume| !restore.volumes.contains(volume) && !present.is_used(volume));

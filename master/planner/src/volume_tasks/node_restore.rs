@@ -20,7 +20,7 @@ use skein_common::{
 use skein_master_state::{
     ClusterState,
     authorization::authorize_backup,
-    state::{DataKind, DataNeed, NodeData, volumes::is_host_path_name},
+    state::{DataKind, DataNeed, NodeData, volumes::is_derived_name},
     storage::operations::{NodeRestore, Operation, OperationKind, OperationStep, StepWork},
 };
 
@@ -181,8 +181,8 @@ fn of_lost_node(state: &ClusterState, data: &[(Replica, NodeData)], backups: &[&
     for (replica, own) in data {
         let contains = |backup: &Snapshot| match own.kind {
             DataKind::Volume => backup.volumes.contains(&own.source),
-            DataKind::BindMount
-                if backup.volumes.iter().any(|name| is_host_path_name(&backup.stack, name)) =>
+            DataKind::BindMount | DataKind::AnonymousVolume
+                if backup.volumes.iter().any(|name| is_derived_name(&backup.stack, name)) =>
             {
                 true
             }
@@ -240,7 +240,7 @@ fn has_saved_data(state: &ClusterState, replica: &Replica) -> bool {
 /// Whether the replica's current data was restored from a backup, or saved in one.
 fn descends_from_backup(state: &ClusterState, (service, slot): ReplicaKey) -> bool {
     let known = state.volumes().backups_of(service, slot);
-    known.last.is_some() && !known.lacks_data() && state.volumes().data_node(service, slot).is_some()
+    known.last.is_some() && !known.lacks_data() && state.volumes().content_node(service, slot).is_some()
 }
 
 fn plan_step(
@@ -253,9 +253,7 @@ fn plan_step(
         backups.iter().filter(|backup| backup.is_of_replica(state, replica.key())).cloned().collect();
     let (backup, message) = match selection.select(state, replica.name.clone(), &own, true) {
         Ok(backup) => (Some(backup.source()), String::new()),
-        Err(RestoreError::NoBackup { .. }) if replica.service.spec.data_mounts().next().is_none() => {
-            (None, "its data is in an anonymous volume, which backups omit".to_owned())
-        }
+
         Err(error) => (None, explain(error)),
     };
     let work = StepWork::Restore { service: replica.service.id, slot: replica.slot, backup };

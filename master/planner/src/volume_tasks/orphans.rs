@@ -68,8 +68,15 @@ impl VolumePlanner {
         }
         let backup = Some(BackupSource { id: backup, created_at: None, volumes: volumes.clone() });
         let has_data = !volumes.is_empty();
-        let work =
-            VolumeWork::Restore(RestoreWork { service, slot, backup, volumes, path: String::new(), lost });
+        let work = VolumeWork::Restore(RestoreWork {
+            service,
+            slot,
+            backup,
+            volumes,
+            path: String::new(),
+            lost,
+            saves_first: false,
+        });
         let task = VolumeTask { step: TaskStep::Stopping, ..self.new_task(id, work, node) };
         let may_have_written =
             has_data && self.held_by(&task).into_iter().all(|one| self.running_in(one).next().is_none());
@@ -85,10 +92,17 @@ impl VolumePlanner {
         }
         let unread = self.state.volumes().backups_of(service, slot).unread?;
         let backup = Some(BackupSource { id: unread, created_at: None, volumes: Vec::new() });
-        let work =
-            RestoreWork { service, slot, backup, volumes: Vec::new(), path: String::new(), lost: None };
+        let work = RestoreWork {
+            service,
+            slot,
+            backup,
+            volumes: Vec::new(),
+            path: String::new(),
+            lost: None,
+            saves_first: false,
+        };
         let task =
-            self.new_task(id, VolumeWork::Restore(work), self.state.volumes().data_node(service, slot)?);
+            self.new_task(id, VolumeWork::Restore(work), self.state.volumes().content_node(service, slot)?);
         Some(self.enter(&task, TaskStep::Starting, Vec::new()))
     }
 }

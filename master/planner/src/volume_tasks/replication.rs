@@ -27,7 +27,10 @@ const REFILL_EVERY: Duration = Duration::from_mins(1);
 const RETRY_EVERY: Duration = Duration::from_mins(10);
 
 const fn adds_data(task: &VolumeTask) -> bool {
-    matches!(task.work, VolumeWork::Backup { .. } | VolumeWork::Copy(_))
+    match &task.work {
+        VolumeWork::Restore(restore) => restore.saves_first,
+        work => matches!(work, VolumeWork::Backup { .. } | VolumeWork::Copy(_)),
+    }
 }
 
 const fn is_prune(task: &VolumeTask) -> bool {

@@ -1,12 +1,15 @@
 //! The steps of a restore: stop every replica that uses the volumes, write them, and release the replicas on the node
-//! that has the new data. A dump is instead loaded by the running replica, which first moves if necessary.
+//! that has the new data. A dump is instead loaded by the running replica, which first moves, or saves its current data.
 //!
 //! Invariant: after a failure, a replica resumes only if its data is known to be unchanged.
 
 use skein_common::{NodeId, instance::Slot, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
-    state::{Service, volumes::HostPath},
+    state::{
+        Service,
+        volumes::{HostPath, anonymous_name, anonymous_target},
+    },
     storage::{
         volume_backups::{StopCause, VolumeChange},
         volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
@@ -19,6 +22,7 @@ use super::{
     change,
     coverage::{
         check_failover, check_move, check_read_only, check_replaceable, has_arrived, needs_own_restore,
+        unclaimed_host_paths,
     },
 };
 use crate::data_placement::keeps_replicas_together;
@@ -43,12 +47,20 @@ pub fn target_volumes(
         if paths.iter().any(|path| path.name == *name) {
             return Ok(name.clone());
         }
+        if let Some(path) = anonymous_target(name).filter(|_| !own.contains(name)) {
+            let mut mounts = own.iter().zip(service.spec.local_volumes());
+            let named = mounts.find(|(_, mount)| mount.target == path).map(|(name, _)| name);
+            let new = anonymous_name(service, slot, &path);
+            let current = state.volumes().anonymous_volumes(service, slot).remove(&new);
+            return Ok(named.or(current.map(|one| &one.source)).cloned().unwrap_or(new));
+        }
         let renamed = name.strip_prefix(&backup.stack).map(|rest| format!("{}{rest}", service.spec.stack()));
         let named = own
             .iter()
             .find(|one| *one == name)
             .or_else(|| own.iter().find(|one| Some(*one) == renamed.as_ref()));
-        let only = own.first().filter(|_| own.len() == 1 && backup.volumes.len() == 1);
+        let count = backup.volumes.iter().filter(|one| anonymous_target(one).is_none()).count();
+        let only = own.first().filter(|_| own.len() == 1 && count == 1);
         let earlier = service.kept.iter().rev().filter_map(|generation| state.spec(service.id, *generation));
         let mut mounts =
             earlier.filter(|_| backup.service == service.spec.name).flat_map(|spec| spec.data_mounts());
@@ -77,12 +89,12 @@ pub fn target_volumes(
 #[must_use]
 pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> Vec<ReplicaKey> {
     let (origin, stale) = (
-        state.volumes().data_node(restore.service, restore.slot),
+        state.volumes().content_node(restore.service, restore.slot),
         state.volumes().former_copies(restore.service, restore.slot),
     );
     let is_together =
         |id| id == restore.service && state.service(id).is_some_and(|one| keeps_replicas_together(&one.spec));
-    let is_affected = |service, slot| match (state.volumes().data_node(service, slot), slot) {
+    let is_affected = |service, slot| match (state.volumes().content_node(service, slot), slot) {
         (Some(node), _) if node == target => true,
         (_, Slot::Node(_)) => false,
         (Some(node), _) if Some(node) == origin => true,
@@ -183,7 +195,7 @@ impl VolumePlanner {
         let Some(node) = self.state.node(task.node) else { return Ok(()) };
         for (id, slot) in self.replicas_of(task) {
             let Some(service) = self.state.service(id) else { continue };
-            let moves = self.state.volumes().data_node(id, slot) != Some(node.id);
+            let moves = self.state.volumes().content_node(id, slot) != Some(node.id);
             if moves && !node.satisfies(&service.spec.placement.constraints) {
                 let (name, node) = (self.state.slot_name(service, slot), &node.description.name);
                 return Err(format!(
@@ -198,9 +210,10 @@ impl VolumePlanner {
     pub(super) fn check_restore(&self, task: &VolumeTask, restore: &RestoreWork) -> Result<(), String> {
         self.check_not_restoring(&self.replicas_of(task), Some(task))?;
         self.check_constraints(task)?;
+        self.check_level(restore, task.node)?;
         let (name, node) = (&task.target, self.state.node_name(task.node));
         let known = self.state.volumes().backups_of(restore.service, restore.slot);
-        let moves = self.state.volumes().data_node(restore.service, restore.slot) != Some(task.node);
+        let moves = self.state.volumes().content_node(restore.service, restore.slot) != Some(task.node);
         let is_dump = restore.backup.as_ref().is_some_and(|backup| backup.volumes.is_empty());
         if !restore.path.is_empty() && (moves || is_dump || known.lacks_data()) {
             return Err(format!(
@@ -241,7 +254,7 @@ impl VolumePlanner {
         let has_own_data = |(service, slot): &ReplicaKey| {
             let is_other_volume =
                 matches!(slot, Slot::Number(_)) && (*slot != restore.slot || restore.lost.is_some());
-            moves && is_other_volume && self.state.volumes().data_node(*service, *slot) == Some(task.node)
+            moves && is_other_volume && self.state.volumes().content_node(*service, *slot) == Some(task.node)
         };
         let other = sharers(&self.state, restore, task.node).into_iter().find(has_own_data);
         match other.and_then(|(id, slot)| Some(self.state.slot_name(self.state.service(id)?, slot))) {
@@ -274,6 +287,7 @@ impl VolumePlanner {
             TaskStep::Copying if snapshots.is_empty() => return self.start_restore(task, restore, backup),
             TaskStep::Copying => return self.enter(task, TaskStep::Succeeded, Vec::new()),
             TaskStep::Opening => return self.enter(task, TaskStep::Queued, Vec::new()),
+            TaskStep::Saving => return self.enter(task, TaskStep::Loading, Vec::new()),
             TaskStep::Stopping if backup.volumes.is_empty() => {
                 (TaskStep::Starting, self.release(task, restore))
             }
@@ -310,8 +324,9 @@ impl VolumePlanner {
         let volumes = target_volumes(state, service, restore.slot, latest)?;
         let work = RestoreWork { backup: Some(latest.source()), volumes, ..restore.clone() };
         check_failover(state, &work, task.node)?;
-        let work = VolumeWork::Restore(work);
-        Ok(self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Queued, Vec::new()))
+        let needs_survey = !unclaimed_host_paths(state, &work, task.node).is_empty();
+        let step = if needs_survey { TaskStep::Opening } else { TaskStep::Queued };
+        Ok(self.enter(&VolumeTask { work: VolumeWork::Restore(work), ..task.clone() }, step, Vec::new()))
     }
 
     fn start_restore(&self, task: &VolumeTask, restore: &RestoreWork, backup: &BackupSource) -> Transition {
@@ -320,10 +335,11 @@ impl VolumePlanner {
         }
         let (service, slot, is_dump) = (restore.service, restore.slot, backup.volumes.is_empty());
         if is_dump
-            && self.state.volumes().data_node(service, slot) == Some(task.node)
+            && self.state.volumes().content_node(service, slot) == Some(task.node)
             && self.state.volumes().stopped_for(service, slot).is_none()
         {
-            return self.enter(task, TaskStep::Loading, Vec::new());
+            let step = if restore.saves_first { TaskStep::Saving } else { TaskStep::Loading };
+            return self.enter(task, step, Vec::new());
         }
         let is_held = self
             .replicas_of(task)
@@ -351,10 +367,10 @@ impl VolumePlanner {
             let names = self
                 .state
                 .service(service)
-                .map(|one| self.state.volumes().needed_contents(one, slot))
+                .map(|one| self.state.volumes().restore_contents(one, slot))
                 .unwrap_or_default();
             let is_elsewhere =
-                self.state.volumes().data_node(service, slot).is_some_and(|node| node != task.node);
+                self.state.volumes().content_node(service, slot).is_some_and(|node| node != task.node);
             let is_at_risk = Some(replica) != task.work.replica()
                 && (is_elsewhere || self.state.volumes().lacks_data(service, slot));
             let is_unwritten = is_dump && needs_own_restore(&self.state, replica, task.node);
@@ -368,10 +384,10 @@ impl VolumePlanner {
                     );
                     vec![change(replica, VolumeChange::RestoreFailed { reason, unchanged: false })]
                 }
-                None => vec![
-                    change(replica, VolumeChange::Release { home: Some(task.node) }),
-                    VolumeEffect::RestoreDismissed { service, slot },
-                ],
+                None => {
+                    let own = Some(restore).filter(|_| Some(replica) == task.work.replica());
+                    self.resume_on(replica, task.node, own)
+                }
             }
         };
         self.held_by(task).into_iter().flat_map(release).collect()
@@ -388,7 +404,7 @@ impl VolumePlanner {
             TaskStep::Stopping | TaskStep::Writing => {
                 let fail = |(service, slot)| {
                     let unchanged =
-                        unchanged || self.state.volumes().data_node(service, slot) != Some(task.node);
+                        unchanged || self.state.volumes().content_node(service, slot) != Some(task.node);
                     change((service, slot), VolumeChange::RestoreFailed { reason: reason.clone(), unchanged })
                 };
                 self.held_by(task).into_iter().map(fail).collect()

@@ -12,7 +12,10 @@ use skein_common::{
 use skein_master_state::{
     ClusterState,
     authorization::{AuthorizationDenied, authorize_backup, authorize_restore},
-    state::{Service, volumes::is_host_path_name},
+    state::{
+        Service,
+        volumes::{anonymous_target, is_derived_name, is_host_path_name},
+    },
     storage::volume_tasks::RestoreWork,
 };
 
@@ -42,7 +45,7 @@ impl Replica {
 
     /// The node that has its volumes.
     pub fn node(&self, state: &ClusterState) -> Option<NodeId> {
-        state.volumes().data_node(self.service.id, self.slot)
+        state.volumes().content_node(self.service.id, self.slot)
     }
 }
 
@@ -55,6 +58,8 @@ pub struct RestoreRequest<'a> {
     pub volume: &'a str,
     pub path: &'a str,
     pub new_volume: &'a str,
+    /// A dump replaces the current data without a copy.
+    pub overwrite: bool,
 }
 
 #[derive(Debug)]
@@ -112,6 +117,9 @@ impl RestoreRequest<'_> {
                  volume restore REPLICA --from {name}"
             )));
         }
+        if needs_one && backup.volumes.len() > 1 {
+            backup.volumes.retain(|name| !is_derived_name(&whole.stack, name));
+        }
         if needs_one && backup.volumes.len() != 1 {
             let volumes = whole.volumes.join(", ");
             return Err(RestoreError::InvalidVolume(format!(
@@ -144,7 +152,19 @@ impl RestoreRequest<'_> {
             )));
         }
         let path = self.path.to_owned();
-        let work = RestoreWork { service, slot, backup: Some(backup.source()), volumes, path, lost: None };
+        let saves_first = backup.volumes.is_empty()
+            && is_in_place
+            && !self.overwrite
+            && !state.volumes().lacks_data(service, slot);
+        let work = RestoreWork {
+            service,
+            slot,
+            backup: Some(backup.source()),
+            volumes,
+            path,
+            lost: None,
+            saves_first,
+        };
         let others =
             sharers(state, &work, node).into_iter().filter(|_| !(is_in_place && backup.volumes.is_empty()));
         let others: Vec<_> =
@@ -159,13 +179,15 @@ impl RestoreRequest<'_> {
     }
 }
 
-/// A host path that the service no longer has as data, such as one that is now marked as shared, must not keep the rest
-/// of the backup from being restored.
+/// A host path or anonymous volume that the service no longer has as data, such as one that is now marked as shared, must
+/// not keep the rest of the backup from being restored.
 fn without_dropped_paths(state: &ClusterState, replica: &Replica, backup: &Snapshot) -> Snapshot {
     let mut own = state.volumes().volume_names(&replica.service, replica.slot);
     own.extend(state.volumes().host_paths(&replica.service).into_iter().map(|path| path.name));
     let mut rest = backup.clone();
     rest.volumes.retain(|name| own.contains(name) || !is_host_path_name(&backup.stack, name));
+    rest.volumes
+        .retain(|name| anonymous_target(name).is_none_or(|path| replica.service.spec.protects(&path)));
     if rest.volumes.is_empty() { backup.clone() } else { rest }
 }
 

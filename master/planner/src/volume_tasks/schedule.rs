@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use skein_common::{NodeId, Timestamp, VolumeTaskId, node::Liveness};
+use skein_common::{NodeId, Timestamp, VolumeTaskId, node::Liveness, service::BackupPolicy};
 use skein_master_state::{
     state::Service,
     storage::{
@@ -94,6 +94,7 @@ impl VolumePlanner {
                 volumes,
                 path: String::new(),
                 lost: Some(lost.origin),
+                saves_first: false,
             };
             // The scheduler reserves capacity for a restore only once it has stopped its replica.
             let is_starting = |node| {
@@ -167,7 +168,7 @@ impl VolumePlanner {
                 .volumes()
                 .backups_of(service.id, slot)
                 .last
-                .zip(self.state.volumes().data_node(service.id, slot))
+                .zip(self.state.volumes().content_node(service.id, slot))
         };
         self.state
             .volumes()
@@ -185,7 +186,7 @@ impl VolumePlanner {
 
     /// After a backup, once a day or, in the cluster, twice an hour. Not while a replica may still need an old backup.
     fn due_prune(&self, service: &Service) -> Option<(VolumeWork, NodeId)> {
-        self.state.backup_policy(service).filter(|policy| !policy.cron.is_empty())?;
+        self.state.backup_policy(service).filter(BackupPolicy::is_scheduled)?;
         let (work, (at, node)) =
             (VolumeWork::Prune { service: Some(service.id) }, self.latest_backup(service)?);
         // An hour less than a day, so that a nightly backup does not miss the prune by seconds.

@@ -1,7 +1,7 @@
 //! Examples of scheduling, deadlines and the identity of volumes. See `simulation` for faults.
 
+mod cluster_policy;
 mod holders;
-mod implicit_policy;
 mod lost_nodes;
 mod moves;
 mod origins;
@@ -153,7 +153,15 @@ impl Leader {
     fn queue_restore(&mut self, service: ServiceId, node: NodeId) -> Result<(), String> {
         let (backup, volumes, path) = (Some(snapshot().source()), snapshot().volumes, String::new());
         self.queue(
-            VolumeWork::Restore(RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None }),
+            VolumeWork::Restore(RestoreWork {
+                service,
+                slot: SLOT,
+                backup,
+                volumes,
+                path,
+                lost: None,
+                saves_first: false,
+            }),
             node,
         )
     }
@@ -191,7 +199,7 @@ fn the_restore_of_a_path_stops_the_replica_only_if_the_path_exists() {
         let service = leader.deploy(with_volumes("db", &["data"]));
         let (before, node) = (leader.0.live(service), leader.runs_on(service).unwrap());
         let (backup, volumes, path) = (Some(snapshot().source()), snapshot().volumes, "photo".to_owned());
-        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None };
+        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None, saves_first: false };
         assert_eq!(leader.submit(VolumeWork::Restore(work), node).unwrap(), ["restore copying"]);
         leader.respond_with(TaskStep::Copying, restored);
         assert_eq!(leader.settle(), next);
@@ -323,7 +331,15 @@ fn dumping() -> ServiceSpec {
 fn dump_restore(service: ServiceId) -> VolumeWork {
     let backup = Some(Snapshot { volumes: Vec::new(), ..snapshot() }.source());
     let (volumes, path) = (snapshot().volumes, String::new());
-    VolumeWork::Restore(RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None })
+    VolumeWork::Restore(RestoreWork {
+        service,
+        slot: SLOT,
+        backup,
+        volumes,
+        path,
+        lost: None,
+        saves_first: false,
+    })
 }
 
 #[test]
@@ -415,7 +431,8 @@ fn a_failover_ignores_a_backup_from_the_future() {
     leader.complete(TaskStep::Opening);
     leader.complete(TaskStep::Saving);
     let (volumes, path) = (Vec::new(), String::new());
-    let work = RestoreWork { service, slot: SLOT, backup: None, volumes, path, lost: None };
+    let work =
+        RestoreWork { service, slot: SLOT, backup: None, volumes, path, lost: None, saves_first: false };
     leader.submit(VolumeWork::Restore(work), leader.runs_on(service).unwrap()).unwrap();
     let planner = leader.planner();
     let task = planner.tasks.active().find(|task| task.step == TaskStep::Opening).unwrap();
@@ -507,7 +524,8 @@ fn only_a_complete_restore_stops_a_replica_that_has_not_used_the_volume_yet() {
     let pending = leader.deploy(with_volumes("web", &["data"]));
     for (path, expected) in [("", vec![(pending, SLOT)]), ("data/file", vec![])] {
         let (volumes, path) = (snapshot().volumes, path.to_owned());
-        let work = RestoreWork { service, slot: SLOT, backup: None, volumes, path, lost: None };
+        let work =
+            RestoreWork { service, slot: SLOT, backup: None, volumes, path, lost: None, saves_first: false };
         assert_eq!(sharers(&leader.0.state, &work, origin), expected, "{work:?}");
     }
 }

@@ -41,9 +41,9 @@ pub(super) async fn back_up(
                 v1::CreateVolumeBackupResponse { replica: name(), node, news: Some(news) }
             };
             let saving = async {
-                if state.backup_policy(&replica.service).is_none()
-                    && !replica.service.spec.has_local_volumes()
-                {
+                let has_files =
+                    |node| !state.volumes().backup_contents(&replica.service, slot, node).is_empty();
+                if !(replica.service.spec.is_dumped() || node.is_some_and(has_files)) {
                     return Err(VolumeError::NoVolumes { name: name() });
                 }
                 let node =

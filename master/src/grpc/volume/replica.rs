@@ -158,7 +158,7 @@ pub(super) fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica
                 .filter(|slot| state.volumes().pinned_node(service.id, *slot).is_some()),
         );
     }
-    slots.extend(state.volumes().implicit_replicas(&service).into_iter().map(|(slot, _)| slot));
+    slots.extend(state.volumes().saved_replicas(&service).into_iter().map(|(slot, _)| slot));
     if slots.is_empty() {
         return Err(VolumeError::NoVolumes { name: target.to_owned() }.into());
     }

@@ -16,7 +16,7 @@ use skein_master_planner::{
 use skein_master_state::{
     ClusterState,
     authorization::AuthorizationDenied,
-    state::volumes::is_host_path_name,
+    state::volumes::is_derived_name,
     storage::volume_tasks::{TaskStep, VolumeWork},
 };
 use skein_proto::{
@@ -33,7 +33,7 @@ use crate::{
     current_call,
     leadership::LeaderServices,
     status::CallError,
-    volumes::{TaskOutcome, VolumeError, snapshot},
+    volumes::{BEFORE_RESTORE, TaskOutcome, VolumeError, snapshot},
 };
 
 const MAX_PATH: usize = 4096;
@@ -69,8 +69,15 @@ pub(super) async fn restore(
         None => (extract(leader, service, &backup, &request, node.id).await?, Vec::new()),
     };
     let last = if backup.volumes.is_empty() { TaskStep::Loading } else { TaskStep::Writing };
-    let omitted = match &work {
-        VolumeWork::Restore(restore) => omissions(state, restore, node.id),
+    let remarks = match (&work, &replica) {
+        (VolumeWork::Restore(restore), Some(Replica { service, name, .. })) if restore.saves_first => {
+            let saved =
+                name.replacen(&service.spec.name, &format!("{}{BEFORE_RESTORE}", service.spec.name), 1);
+            vec![format!(
+                "the previous data was saved; to return to it, run skein volume restore {name} --from {saved}"
+            )]
+        }
+        (VolumeWork::Restore(restore), _) => omissions(state, restore, node.id),
         _ => Vec::new(),
     };
     let volumes = leader.volumes.clone();
@@ -102,7 +109,7 @@ pub(super) async fn restore(
                     }
                 });
             let warnings = written.backups.into_iter().flat_map(|backup| backup.warnings);
-            let notes = notes.chain(warnings).chain(omitted).collect();
+            let notes = notes.chain(warnings).chain(remarks).collect();
             response(News::Restored(v1::VolumesRestored { node, moved_aside: written.moved_aside, notes }))
         }));
     }))
@@ -133,7 +140,15 @@ async fn resolve_replicas(
 fn decode(request: &RestoreVolumeBackupRequest) -> Result<RestoreRequest<'_>, CallError> {
     let RestoreVolumeBackupRequest { backup_id, at, from_cluster, volume, path, new_volume, .. } = request;
     let at = at.map(|at| timestamp_from_wire("at", at).map_err(|_| invalid("at", "is not a valid time")));
-    Ok(RestoreRequest { backup_id, at: at.transpose()?, from_cluster, volume, path, new_volume })
+    Ok(RestoreRequest {
+        backup_id,
+        at: at.transpose()?,
+        from_cluster,
+        volume,
+        path,
+        new_volume,
+        overwrite: request.overwrite,
+    })
 }
 
 impl From<RestoreError> for CallError {
@@ -216,10 +231,10 @@ async fn extract(
 ) -> Result<VolumeWork, CallError> {
     let volumes =
         if request.new_volume.is_empty() { backup.volumes.clone() } else { vec![request.new_volume.clone()] };
-    if request.new_volume.is_empty() && volumes.iter().any(|name| is_host_path_name(&backup.stack, name)) {
+    if request.new_volume.is_empty() && volumes.iter().any(|name| is_derived_name(&backup.stack, name)) {
         return Err(VolumeError::Rejected(format!(
-            "this backup contains host paths, which only a deployed service can restore: run skein compose create, then \
-             restore {service} again"
+            "this backup contains host paths or anonymous volumes, which only a deployed service can restore: deploy \
+             {service}, as with skein compose create, and restore it again; or select a named volume with --volume"
         ))
         .into());
     }

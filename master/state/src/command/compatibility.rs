@@ -11,7 +11,7 @@
 //!
 //! See `master/consensus/src/store/upgrade.rs` for where a command is rejected.
 
-use skein_common::service::{ContainerSpec, ServiceSpec};
+use skein_common::service::{BackupMethod, ContainerSpec, ServiceSpec};
 
 use super::{Command, CommandKind};
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     storage::{
         data_locations::DataCommand,
         operations::{Operation, OperationKind},
-        volume_tasks::{VolumeEffect, VolumeUpdate},
+        volume_tasks::{VolumeEffect, VolumeUpdate, VolumeWork},
     },
 };
 
@@ -40,8 +40,9 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         CommandKind::DeployStack(deploy) => {
             deploy.services.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FLOOR, Ord::max)
         }
-        CommandKind::VolumeTask(VolumeUpdate { sequence: _, task: _, effects }) => {
-            effects.iter().map(level_of_effect).fold(FeatureLevel::FLOOR, Ord::max)
+        CommandKind::VolumeTask(VolumeUpdate { sequence: _, task, effects }) => {
+            let work = task.iter().map(|task| level_of_work(&task.work));
+            effects.iter().map(level_of_effect).chain(work).fold(FeatureLevel::FLOOR, Ord::max)
         }
         CommandKind::Plan(plan) if !plan.kept_volumes.is_empty() => FeatureLevel::EIGHTH,
         CommandKind::AbandonNode { id: _, expected: _ } | CommandKind::Data(DataCommand::Release(_)) => {
@@ -94,8 +95,17 @@ pub fn required_level(command: &Command) -> FeatureLevel {
     }
 }
 
+const fn level_of_work(work: &VolumeWork) -> FeatureLevel {
+    match work {
+        VolumeWork::Restore(restore) if restore.saves_first => FeatureLevel::EIGHTH,
+        _ => FeatureLevel::FLOOR,
+    }
+}
+
 fn level_of_effect(effect: &VolumeEffect) -> FeatureLevel {
     match effect {
+        VolumeEffect::Restored(_) => FeatureLevel::EIGHTH,
+        VolumeEffect::Saved { backup, .. } if !backup.unwritten.is_empty() => FeatureLevel::EIGHTH,
         VolumeEffect::LeaveTraffic(_) | VolumeEffect::NodeRetired(_) => FeatureLevel::EIGHTH,
         VolumeEffect::Operation(operation) => level_of_operation(operation),
         VolumeEffect::Availability { node: _, availability: _, within: _ }
@@ -134,7 +144,7 @@ const fn level_of_operation(operation: &Operation) -> FeatureLevel {
 
 /// The lowest level whose masters store all of this spec.
 #[rustfmt::skip] // One field on each line would take a page.
-const fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
+fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     let ServiceSpec {
         container,
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
@@ -148,5 +158,5 @@ const fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         sysctls: _, ulimits: _, logging: _, oom_score_adj: _, pull: _, options: _, removed_environment: _,
         configs: _, healthcheck: _, shm_bytes: _, no_new_privileges: _, host_access: _, attached: _,
     } = container;
-    FeatureLevel::FLOOR
+    if *spec.backup_method() == BackupMethod::Unpaused { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
 }

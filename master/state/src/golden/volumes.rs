@@ -97,6 +97,7 @@ fn task_updates(service: ServiceId, node: NodeId) -> Vec<CommandKind> {
             volumes: vec![text()],
             path: text(),
             lost: Some(node),
+            saves_first: false,
         }),
         VolumeWork::Copy(CopyWork {
             from: node,

@@ -12,11 +12,17 @@
 //! | What does a volume keep when its service is removed? | `identity` |
 //! | When does an anonymous volume expire? | `releases` |
 //! | Where is a project's home, and which paths does it have? | `project_homes` |
-//! | Which policy backs up a service, and with which host paths? | `backup_policy` |
+//! | Which policy backs up a service, and which of its replicas? | `backup_policy` |
+//! | What does a backup contain, and under which names? | `backup_contents` |
+//! | Which of that does the state machine know of? | `assumed_backups` |
+//! | How long may a backup pause a replica, and when? | `backup_pause` |
 //! | Which data do backups omit? | `backup_gaps` |
 //! | Which volumes are replicated, and are both copies current? | `mirrors` |
 
+mod assumed_backups;
+mod backup_contents;
 mod backup_gaps;
+mod backup_pause;
 mod backup_policy;
 mod identity;
 mod location;
@@ -35,8 +41,8 @@ use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use skein_common::{NodeId, ServiceId, instance::Slot, service::Mount};
 
 pub use self::{
-    backup_gaps::{is_dispensable, is_inside_saved_volume},
-    backup_policy::{HostPath, is_host_path_name},
+    backup_contents::{HostPath, anonymous_name, anonymous_target, is_derived_name, is_host_path_name},
+    backup_gaps::is_dispensable,
     identity::VolumeRecord,
     location::{DataLocation, LocationQuery, LocationReason},
     mirrors::reservation,

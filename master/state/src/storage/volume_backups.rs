@@ -55,6 +55,9 @@ pub struct SavedBackup {
     pub omits_host_paths: bool,
     /// The latest backup that does not.
     pub complete_at: Option<Timestamp>,
+    /// The directories of the volumes that still await their first write.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unwritten: Vec<String>,
 }
 
 impl ReplicaBackups {

@@ -16,7 +16,7 @@ use skein_common::{
 pub use crate::storage::volume_backups::BackupSource;
 use crate::storage::{
     backup_holders::BackupHolders,
-    data_locations::VolumeMove,
+    data_locations::{FoundData, VolumeMove},
     mirrors::Conversion,
     operations::Operation,
     volume_backups::{SavedBackup, VolumeCommand},
@@ -100,6 +100,9 @@ pub struct RestoreWork {
     pub path: String,
     /// Set if the masters started the restore because this node is lost.
     pub lost: Option<NodeId>,
+    /// The replica dumps its current data before it loads the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub saves_first: bool,
 }
 
 /// Copies a volume to a new one through the repository.
@@ -274,6 +277,8 @@ pub enum VolumeEffect {
         slot: Slot,
         backup: SavedBackup,
     },
+    /// Follows `VolumeChange::Release`: the replica continues with these anonymous volumes and host paths.
+    Restored(Vec<FoundData>),
     Replicated(BackupHolders),
     VolumeDeleted {
         node: NodeId,

@@ -22,6 +22,7 @@ pub(super) fn backup_policy(reader: &mut FieldReader<'_>, wire: v1::BackupPolicy
             Some(Method::Hold(program)) => BackupMethod::Hold(program.command),
             Some(Method::Pause(_)) => BackupMethod::Pause,
             Some(Method::Stop(_)) => BackupMethod::Stop,
+            Some(Method::Unpaused(_)) => BackupMethod::Unpaused,
         },
         on_node_loss: wire.on_node_loss.map(|wire| node_loss_restore(reader, wire)),
         unfenced: wire.unfenced,
@@ -53,6 +54,7 @@ impl From<&BackupPolicy> for v1::BackupPolicy {
                 BackupMethod::Hold(command) => Some(Method::Hold(v1::ContainerProgram { command })),
                 BackupMethod::Pause => Some(Method::Pause(v1::PauseContainer {})),
                 BackupMethod::Stop => Some(Method::Stop(v1::StopInstance {})),
+                BackupMethod::Unpaused => Some(Method::Unpaused(v1::CopyUnpaused {})),
             },
             on_node_loss: policy.on_node_loss.map(|rule| v1::NodeLossRestore {
                 restore_after: Some(duration_to_wire(rule.after)),
@@ -80,6 +82,7 @@ mod tests {
             BackupMethod::Hold(words("c")),
             BackupMethod::Pause,
             BackupMethod::Stop,
+            BackupMethod::Unpaused,
         ] {
             let policy = BackupPolicy {
                 method,

@@ -18,7 +18,8 @@ use crate::{app::App, completion, failure::Failure, time_argument};
 /// The replica is stopped during the restore, unless --path names something
 /// that is missing. The previous contents of the volumes are kept on the
 /// node; skein volume ls shows where. A dump is instead loaded by the
-/// running replica, and overwrites its current data.
+/// running replica, which first dumps its current data into a backup of
+/// SERVICE.before-restore.
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -62,6 +63,9 @@ pub struct RestoreArgs {
     /// Restore only this volume of the backup
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub volume: Option<String>,
+    /// Load a dump without saving the current data first
+    #[arg(long, conflicts_with_all = ["node", "cancel"])]
+    pub overwrite: bool,
     /// Cancel a failed restore and run the replica with the volumes in their current state
     #[arg(long, conflicts_with_all = ["to", "at", "backup", "node", "from", "from_cluster", "into", "path", "volume"])]
     pub cancel: bool,
@@ -104,6 +108,7 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
         path: text(&args.path),
         volume: text(&args.volume),
         to_any_node: false,
+        overwrite: args.overwrite,
     };
     let mut answers = app.api.restore_volumes(request).await?;
     app.on_interrupt("the restore continues in the background; next: skein volume tasks".to_owned());

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use skein_master_state::state::volumes::{HostPath, is_host_path_name};
+use skein_master_state::state::volumes::{HostPath, is_derived_name};
 use skein_output::{
     node, service, text,
     volume::{replica, short_id},
@@ -50,8 +50,8 @@ pub async fn suggest_restores(app: &App, lost: &Node, to: Option<&str>) -> Resul
     Ok(saved)
 }
 
-fn has_host_paths(backup: &VolumeBackup) -> bool {
-    backup.volumes.iter().any(|name| is_host_path_name(&backup.stack, name))
+fn needs_service(backup: &VolumeBackup) -> bool {
+    backup.volumes.iter().any(|name| is_derived_name(&backup.stack, name))
 }
 
 /// A dump lists no volumes, and stands for all data of its replica.
@@ -67,7 +67,7 @@ fn contains(backup: &VolumeBackup, data: &NodeData) -> bool {
 /// Only volumes can be restored without a service. Each is named, because several backups may share it.
 fn next_step(backup: &VolumeBackup, source: &str, to: &str) -> String {
     let restore = format!("skein volume restore {} --backup {} --to {to}", replica(backup), short_id(backup));
-    if backup.volumes.is_empty() || has_host_paths(backup) {
+    if backup.volumes.is_empty() || needs_service(backup) {
         format!("next: deploy {} again, then run {restore}", backup.service)
     } else {
         format!("next: {restore} --volume {source}")

@@ -16,7 +16,7 @@ use crate::{
     yaml::YamlValue,
 };
 
-/// A policy, or whether the cluster's schedule applies.
+/// Overrides of the cluster's policy, or whether that applies at all.
 pub fn read(
     field: &Field<'_>,
     spec: &mut ServiceSpec,
@@ -111,22 +111,23 @@ fn node_loss(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<NodeLos
 
 fn keep(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<BackupKeep> {
     let section = field.section(keys::BACKUP_KEEP, report)?;
-    let mut count = |key: &str| section.get(key).and_then(|field| field.count(0, report)).unwrap_or_default();
+    let mut count = |key: &str| section.get(key).and_then(|field| field.count(0, report));
+    let default = BackupKeep::default();
     Some(BackupKeep {
-        last: count("last"),
-        daily: count("daily"),
-        weekly: count("weekly"),
-        monthly: count("monthly"),
+        last: count("last").unwrap_or(default.last),
+        daily: count("daily").unwrap_or(default.daily),
+        weekly: count("weekly").unwrap_or(default.weekly),
+        monthly: count("monthly").unwrap_or(default.monthly),
     })
 }
 
-/// At most one of `dump` with `load`, `hold`, `pause` and `stop`.
+/// At most one of `dump` with `load`, `hold`, `pause` and `stop`. Without any, `pause: false` gives up the brief pause.
 fn method(field: &Field<'_>, section: &Section<'_>, report: &mut DiagnosticReport) -> Option<BackupMethod> {
     let program =
         |key: &str, report: &mut DiagnosticReport| section.get(key).and_then(|field| field.words(report));
-    let flag = |key: &str, report: &mut DiagnosticReport| {
-        section.get(key).and_then(|field| field.boolean(report)).filter(|is_set| *is_set)
-    };
+    let flag =
+        |key: &str, report: &mut DiagnosticReport| section.get(key).and_then(|field| field.boolean(report));
+    let (pause, stop) = (flag("pause", report), flag("stop", report));
     let (dump, load) = (program("dump", report), program("load", report));
     let dump = match (dump, load) {
         (Some(dump), Some(load)) => Some(BackupMethod::Dump { dump, load }),
@@ -141,13 +142,13 @@ fn method(field: &Field<'_>, section: &Section<'_>, report: &mut DiagnosticRepor
     };
     let others = [
         program("hold", report).map(BackupMethod::Hold),
-        flag("pause", report).map(|_| BackupMethod::Pause),
-        flag("stop", report).map(|_| BackupMethod::Stop),
+        (pause == Some(true)).then_some(BackupMethod::Pause),
+        (stop == Some(true)).then_some(BackupMethod::Stop),
     ];
     let mut chosen: Vec<_> = dump.into_iter().chain(others.into_iter().flatten()).collect();
     if chosen.len() > 1 {
         field.error(report, "expected at most one of dump (with load), hold, pause or stop");
         return None;
     }
-    Some(chosen.pop().unwrap_or_default())
+    Some(chosen.pop().or((pause == Some(false)).then_some(BackupMethod::Unpaused)).unwrap_or_default())
 }

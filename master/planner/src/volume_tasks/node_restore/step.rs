@@ -9,7 +9,7 @@ use skein_common::{NodeId, VolumeTaskId, access::Caller, node::Liveness};
 use skein_master_state::storage::{
     operations::{NodeRestore, OperationStep},
     volume_backups::VolumeChange,
-    volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
+    volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
 use super::{descends_from_backup, explain, has_saved_data, needed_data};
@@ -62,7 +62,7 @@ impl VolumePlanner {
             return Ok(StepStart::Wait);
         }
         let Some(work) = self.remaining_work(restore, caller, &replica, backup, node)? else {
-            return Ok(resume_on_shared_data(&replica, backup, node));
+            return Ok(resume_on_shared_data(self, &replica, backup, node));
         };
         let task = self.new_task(id, VolumeWork::Restore(work.clone()), node);
         self.check_restore(&task, &work)?;
@@ -114,7 +114,7 @@ impl VolumePlanner {
     fn awaits_node_of_stack(&self, replica: &Replica, restore: NodeRestore) -> bool {
         let spec = &replica.service.spec;
         restore.to.is_none()
-            && (spec.is_in_project() || self.state.has_implicit_backups(&replica.service))
+            && (spec.is_in_project() || self.state.backup_policy(&replica.service).is_some())
             && self.restores().any(|task| task.stack == spec.stack() && task.step < TaskStep::Starting)
     }
 
@@ -165,7 +165,7 @@ impl VolumePlanner {
         for service in self.state.services() {
             for slot in volumes.known_slots(service.id) {
                 if (slot == replica.slot || keeps_replicas_together(&replica.service.spec))
-                    && volumes.data_node(service.id, slot) == Some(to)
+                    && volumes.content_node(service.id, slot) == Some(to)
                     && descends_from_backup(&self.state, (service.id, slot))
                     && (restore.is_rebuilt || volumes.former_copies(service.id, slot).contains(&restore.node))
                 {
@@ -187,12 +187,13 @@ impl VolumePlanner {
 }
 
 /// Has the effects of a restore that succeeded, so that the replica's backups also continue.
-fn resume_on_shared_data(replica: &Replica, backup: &BackupSource, node: NodeId) -> StepStart {
-    let (service, slot) = replica.key();
-    let mut effects = vec![
-        change(replica.key(), VolumeChange::Release { home: Some(node) }),
-        VolumeEffect::RestoreDismissed { service, slot },
-    ];
+fn resume_on_shared_data(
+    planner: &VolumePlanner,
+    replica: &Replica,
+    backup: &BackupSource,
+    node: NodeId,
+) -> StepStart {
+    let mut effects = planner.resume_on(replica.key(), node, None);
     effects.extend(backup.created_at.map(|at| change(replica.key(), VolumeChange::BackedUp { at })));
     StepStart::Skip { reason: "the backups of other replicas have restored its volumes".to_owned(), effects }
 }

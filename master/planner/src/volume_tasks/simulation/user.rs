@@ -114,7 +114,7 @@ impl Simulation {
         let (backup, volumes) =
             (self.repository.last().map(|(one, _)| one.source()), vec!["data".to_owned()]);
         let path = if backup.is_some() && self.random.below(5) == 0 { "file" } else { "" }.to_owned();
-        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None };
+        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None, saves_first: false };
         self.submit(VolumeWork::Restore(work), node)
     }
 

@@ -226,38 +226,25 @@ fn a_bound_volume_is_rejected_before_its_replica_stops() {
 }
 
 #[test]
-fn a_backup_names_the_data_that_it_omits() {
-    let mut leader = Leader::new();
-    let db = leader.deploy(nightly("db", "data"));
-    let (name, target, origin) = ("db.1.g1-0".to_owned(), "/data/base".to_owned(), String::new());
-    let volume = ObservedVolume { name, target, anonymous: true, origin, conflicts: Vec::new() };
-    let instance = leader.0.live(db)[0].id;
-    leader.0.report_change(instance, |observed| observed.volumes = vec![volume]);
+fn a_list_of_volumes_omits_other_data_except_anonymous_volumes_inside_them() {
+    let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data", "uploads"]));
+    spec.backup = nightly("db", "data").backup;
+    spec.backup.as_mut().unwrap().volumes.push("data".to_owned());
+    let mount = &mut spec.container.mounts[1];
+    (mount.kind, mount.source) = (MountKind::Bind, "/srv/uploads".to_owned());
+    let db = leader.deploy(spec);
+    let volumes = [("db.1.g1-0", "/data/base"), ("db.1.g1-1", "/cache")].map(|(name, target)| {
+        let (name, target, origin) = (name.to_owned(), target.to_owned(), String::new());
+        ObservedVolume { name, target, anonymous: true, origin, conflicts: Vec::new() }
+    });
+    let (instance, node) = (leader.0.live(db)[0].id, leader.runs_on(db).unwrap());
+    leader.0.report_change(instance, |observed| observed.volumes = volumes.into());
+    let (index, service) = (leader.0.state.volumes(), leader.0.state.service(db).unwrap());
+    assert_eq!(index.backup_contents(service, SLOT, node), ["data", "db.1_anonymous.data.base"]);
+    assert!(index.missing_from_backups(service, SLOT).is_empty(), "the user has chosen that");
     leader.complete(TaskStep::Opening);
     leader.complete(TaskStep::Saving);
-    assert!(leader.has_event("the backup does not contain /data/base"));
-    let known = leader.0.state.volumes().backups_of(db, SLOT);
-    assert!(known.last.is_some() && known.failure.is_some() && leader.runs_on(db).is_some());
-}
-
-#[test]
-fn a_host_path_fails_no_backup_but_is_missed_unless_it_has_logs_or_the_volumes_are_listed() {
-    for (path, is_listed, is_missed) in
-        [("/srv/up", false, true), ("/srv/up", true, false), ("/var/log/db", false, false)]
-    {
-        let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data", "uploads"]));
-        spec.backup = nightly("db", "data").backup;
-        spec.backup.as_mut().unwrap().volumes.extend(is_listed.then(|| "data".to_owned()));
-        let mount = &mut spec.container.mounts[1];
-        (mount.kind, mount.source) = (MountKind::Bind, path.to_owned());
-        leader.deploy(spec);
-        leader.complete(TaskStep::Opening);
-        leader.complete(TaskStep::Saving);
-        assert!(leader.planner().tasks.all().all(|task| task.step != TaskStep::Failed), "{path}");
-        let state = &leader.0.state;
-        let missing = state.volumes().missing_from_backups(state.service_by_name("db").unwrap(), SLOT);
-        assert_eq!(!missing.is_empty(), is_missed, "{path}");
-    }
+    assert!(leader.has_event("the backup does not contain /uploads"));
 }
 
 #[test]
@@ -291,7 +278,9 @@ fn a_rebuilt_cluster_neither_saves_nor_prunes_until_a_user_confirms() {
 
 #[test]
 fn a_failover_leaves_neither_a_host_path_nor_a_second_volume_of_a_dump_behind() {
-    for (is_dump, expected) in [(false, "does not contain /uploads"), (true, "may not contain all of")] {
+    for (is_dump, expected) in
+        [(false, "lacks the bind mount /srv/uploads"), (true, "may not contain all of")]
+    {
         let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data", "uploads"]));
         spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
         spec.container.change_options(|options| options.project = Some(Default::default()));
@@ -306,7 +295,15 @@ fn a_failover_leaves_neither_a_host_path_nor_a_second_volume_of_a_dump_behind() 
             (snapshot().source(), leader.0.state.volumes().on_node(origin).used().cloned().collect());
         backup.volumes.retain(|_| !is_dump);
         let (backup, path) = (Some(backup), String::new());
-        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: Some(origin) };
+        let work = RestoreWork {
+            service,
+            slot: SLOT,
+            backup,
+            volumes,
+            path,
+            lost: Some(origin),
+            saves_first: false,
+        };
         let checked = coverage::check_failover(&leader.0.state, &work, leader.nodes_besides(origin)[0]);
         assert!(checked.unwrap_err().contains(expected));
     }
@@ -320,7 +317,15 @@ fn the_restore_of_a_reader_does_not_rewind_the_writer() {
     let service = leader.deploy(spec);
     let (origin, volumes) = (leader.runs_on(service).unwrap(), vec!["data".to_owned(), "own".to_owned()]);
     let backup = Some(Snapshot { volumes: volumes.clone(), ..snapshot() }.source());
-    let work = RestoreWork { service, slot: SLOT, backup, volumes, path: String::new(), lost: None };
+    let work = RestoreWork {
+        service,
+        slot: SLOT,
+        backup,
+        volumes,
+        path: String::new(),
+        lost: None,
+        saves_first: false,
+    };
     assert!(leader.submit(VolumeWork::Restore(work), origin).unwrap_err().contains("the data of db.1"));
     assert_eq!(leader.restore(service, origin).unwrap(), ["restore writing"], "with --volume data");
 }

@@ -19,7 +19,7 @@ use crate::{
     state::{ClusterSettings, DataRecord, VolumeRecord},
     storage::{
         backup_holders::BackupHolders,
-        data_locations::DataCommand,
+        data_locations::{DataCommand, DataKind, FoundData},
         volume_backups::ReplicaBackups,
         volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
     },
@@ -87,6 +87,7 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
                 ReplicaBackups { saved: Some(backup.clone()), ..known },
             );
         }
+        VolumeEffect::Restored(data) => data.iter().for_each(|one| record_restored(step, one)),
         VolumeEffect::Replicated(holders) => set_holders(step, holders.clone()),
         VolumeEffect::VolumeDeleted { node, volume } => step.state.forget_volume(*node, volume),
         VolumeEffect::Moved(moved) => {
@@ -110,6 +111,32 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         }
     }
     Ok(())
+}
+
+/// The record supersedes those of every earlier instance.
+fn record_restored(step: &mut ApplyContext<'_>, restored: &FoundData) {
+    let (FoundData { service, slot, node, kind, source, target }, state) =
+        (restored.clone(), &mut *step.state);
+    let Some(known) = state.service_by_name(&service).filter(|_| state.node(node).is_some()).cloned() else {
+        return;
+    };
+    let owner = (service, slot);
+    state.change_data(|own, old| *own == owner && old.node == node && old.source == source, |_| None);
+    let record = DataRecord {
+        node,
+        kind,
+        source,
+        target,
+        generation: known.spec.container.volume_generation(known.generation),
+        instance: state.revision,
+        used_at: state.time,
+        origin: None,
+        recreated_at: None,
+        stack: (kind == DataKind::BindMount).then(|| known.spec.stack().to_owned()),
+        released: None,
+        lasting: kind == DataKind::AnonymousVolume && !known.spec.is_in_project(),
+    };
+    state.volumes.add_record(owner, record);
 }
 
 /// A node that returns has newer data than its backups. The state records this, because the node may be down again

@@ -7,7 +7,6 @@ use skein_common::{
     Timestamp,
     instance::Slot,
     node::{Liveness, Node},
-    service::{BackupMethod, ServiceSpec},
 };
 
 use super::{DataRecord, VolumeIndex};
@@ -22,44 +21,28 @@ pub fn is_dispensable(path: &str) -> bool {
     ["/tmp", "/var/cache", "/var/log", "/var/tmp"].iter().any(|tree| Path::new(path).starts_with(tree))
 }
 
-/// Whether the data is in an anonymous volume that hides a part of a volume which backups save.
-#[must_use]
-pub fn is_inside_saved_volume(spec: &ServiceSpec, data: &DataRecord) -> bool {
-    let listed = spec.backup.as_deref().map(|policy| policy.volumes.as_slice()).unwrap_or_default();
-    let mut saved = spec.local_volumes().filter(|mount| listed.is_empty() || listed.contains(&mount.source));
-    data.kind == DataKind::AnonymousVolume
-        && saved.any(|mount| Path::new(&data.target).starts_with(&mount.target))
-}
-
 impl<'a> VolumeIndex<'a> {
     /// Everything that the replica has written to since its last start.
     #[must_use]
     pub fn data_in_use(self, service: &Service, slot: Slot) -> Vec<&'a DataRecord> {
-        let node = self.data_node(service.id, slot);
+        let node = self.content_node(service.id, slot);
         let records = self.data_records(service, slot).iter().filter(|one| Some(one.node) == node);
         let latest = records.clone().map(|one| one.instance).max();
         records.filter(|one| Some(one.instance) == latest).collect()
     }
 
-    /// The data outside named volumes that a user must expect in the replica's backups. A service that lists its volumes,
-    /// or that version 0.4 has backed up, expects only what appears to be inside one of them.
+    /// The data that a user must expect in the replica's backups, although they cannot name it, such as a host path with
+    /// placeholders. A service that version 0.4 has backed up expects none.
     #[must_use]
     pub fn missing_from_backups(self, service: &Service, slot: Slot) -> Vec<&'a DataRecord> {
-        let policy = service.spec.backup.as_deref();
-        let is_dump = policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. }));
-        if is_dump || !(self.state.follows(ReplayRule::BackupCoverage) && service.spec.has_local_volumes()) {
-            return Vec::new();
-        }
-        let expects_all =
-            policy.is_none_or(|policy| policy.volumes.is_empty()) && !self.state.is_legacy_service(service);
-        let (mut data, saved) = (self.data_in_use(service, slot), self.saved_host_paths(service));
+        let expects_all = service.spec.saves_all_files()
+            && self.state.follows(ReplayRule::BackupCoverage)
+            && !self.state.is_legacy_service(service);
+        let mut data = if expects_all { self.data_in_use(service, slot) } else { Vec::new() };
         data.retain(|one| {
-            let is_saved =
-                one.kind == DataKind::Volume || saved.iter().any(|path| path.contains(&one.source));
-            let is_unwanted = service.spec.omits_from_backups(&one.target)
-                || is_dispensable(&one.source)
-                || is_dispensable(&one.target);
-            !(is_saved || is_unwanted) && (expects_all || is_inside_saved_volume(&service.spec, one))
+            one.kind != DataKind::Volume
+                && !service.spec.omits_from_backups(&one.target)
+                && self.name_in_backup(service, slot, one.node, &one.source).is_none()
         });
         data
     }

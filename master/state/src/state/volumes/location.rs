@@ -33,12 +33,14 @@ pub enum LocationReason {
 
 #[derive(Debug, Clone, Copy)]
 pub enum LocationQuery {
-    /// Which copy would a backup read, or a restore replace?
+    /// Which copy of its local volumes would a backup read, or a restore replace?
     Current,
     /// Which node's loss would require a restore?
     Stored,
     /// Where has the replica left data of any kind, even without backups?
     LastUsed,
+    /// Like `Current`, for a replica that has only anonymous volumes and host paths.
+    Unpinned,
 }
 
 impl LocationQuery {
@@ -52,6 +54,7 @@ impl LocationQuery {
             Self::Stored => &[UnpinnedRecord, Pin],
             // A restore changes the pin immediately, but a volume's record only at the next start.
             Self::LastUsed => &[Pin, Record],
+            Self::Unpinned => &[GlobalSlot, Instance, Record, Pin],
         }
     }
 }
@@ -78,6 +81,14 @@ impl VolumeIndex<'_> {
     #[must_use]
     pub fn data_node(self, service: ServiceId, slot: Slot) -> Option<NodeId> {
         self.locate(service, slot, LocationQuery::Current).map(|location| location.node)
+    }
+
+    /// The node whose data a backup reads and a restore replaces, whatever kind of data that is.
+    #[must_use]
+    pub fn content_node(self, service: ServiceId, slot: Slot) -> Option<NodeId> {
+        let is_unpinned = self.state.service(service).is_some_and(|one| !one.spec.has_local_volumes());
+        let query = if is_unpinned { LocationQuery::Unpinned } else { LocationQuery::Current };
+        self.locate(service, slot, query).map(|location| location.node)
     }
 
     fn node_for(self, id: ServiceId, slot: Slot, reason: LocationReason) -> Option<NodeId> {

@@ -112,8 +112,7 @@ impl SimCluster {
                     .name;
                 let service = state.service(process.service)?;
                 let mut slots = state.volumes().known_slots(service.id).into_iter();
-                let is_missing = service.spec.backup.is_none()
-                    && !service.spec.mode.is_job()
+                let is_missing = !service.spec.mode.is_job()
                     && service.spec.has_local_volumes()
                     && !engine.disk.get(&volume)?.is_empty()
                     && self.repository.iter().all(|(backup, _)| !backup.volumes.contains(&volume))
@@ -125,7 +124,16 @@ impl SimCluster {
 
     /// The name on the simulated disk for a volume in a backup of the service.
     fn directory_of(&self, service: ServiceId, volume: &str) -> Option<String> {
-        let paths = self.raft.state.volumes().host_paths(self.raft.state.service(service)?);
+        let (index, service) = (self.raft.state.volumes(), self.raft.state.service(service)?);
+        let mut slots = index.data_by_name(&service.spec.name).flat_map(|(number, records)| {
+            records
+                .iter()
+                .map(move |one| if number == 0 { Slot::Node(one.node) } else { Slot::Number(number) })
+        });
+        if let Some(record) = slots.find_map(|slot| index.anonymous_volumes(service, slot).remove(volume)) {
+            return Some(record.source.clone());
+        }
+        let paths = index.host_paths(service);
         let path = paths.iter().find(|path| path.name == volume);
         Some(path.map_or_else(|| volume.to_owned(), |one| one.path.display().to_string()))
     }
@@ -293,7 +301,7 @@ impl SimCluster {
                     ..Snapshot::default()
                 };
                 self.repository.push((backup, rows));
-                if self.raft.state.has_implicit_backups(&owner) {
+                if owner.spec.backup.is_none() && self.raft.state.backup_policy(&owner).is_some() {
                     self.count_event("ImplicitBackupSaved");
                 }
             }

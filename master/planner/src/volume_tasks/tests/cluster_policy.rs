@@ -1,9 +1,11 @@
-//! The backups that the cluster's schedule takes of services without a policy.
+//! The cluster's backup policy: what it saves and when, and what a service can override.
 
 use skein_common::{
     access::Caller,
-    service::{BACKUP_LABEL, ProjectMembership, ServiceMode},
+    instance::ObservedVolume,
+    service::{AutoscaleMetric, BACKUP_LABEL, ProjectMembership, ServiceMode},
 };
+use skein_master_state::{command::DemandBucket, state::DemandHistory};
 
 use super::*;
 use crate::{
@@ -242,7 +244,7 @@ fn a_restored_volume_is_protected_before_its_replica_starts() {
     leader.0.judge(lost, Liveness::Down);
     leader.restore_elsewhere(&backup);
     let (state, volumes) = (&leader.0.state, leader.0.state.volumes());
-    assert_eq!(volumes.implicit_replicas(state.service(db).unwrap()), []);
+    assert_eq!(volumes.saved_replicas(state.service(db).unwrap()), []);
     assert_eq!(leader.gap(volumes.data_node(db, SLOT).unwrap(), "rows"), None);
 }
 
@@ -331,5 +333,155 @@ fn a_backup_does_not_replace_a_volume_at_another_path() {
         let state = &leader.0.state;
         let targets = target_volumes(state, state.service(web).unwrap(), SLOT, &backup);
         assert_eq!(targets.ok(), expected.then(|| vec!["new".to_owned()]), "{old} {target}");
+    }
+}
+
+#[test]
+fn a_section_overrides_only_its_own_fields() {
+    for (cron, expected) in [("", [true, true]), ("@daily", [false, true]), ("off", [false, false])] {
+        let (mut leader, mut spec) = (Leader::new(), in_project("db", &["rows"]));
+        let (cron, exclude) = (cron.to_owned(), vec!["/cache".to_owned()]);
+        spec.backup = Some(Box::new(BackupPolicy { cron, exclude, ..BackupPolicy::default() }));
+        leader.set_schedule("@hourly");
+        let db = leader.deploy(spec);
+        leader.finish_tasks();
+        leader.0.scale(db, 0);
+        leader.0.settle();
+        let is_due = [1, 24].map(|hours| {
+            leader.0.pass(Duration::from_hours(hours));
+            leader.due_services() == [db]
+        });
+        assert_eq!(is_due, expected);
+    }
+}
+
+#[test]
+fn a_stack_is_restored_with_its_anonymous_volume_and_its_host_path() {
+    for (is_removed, restored) in [(false, "shop_db.1.g1-0"), (true, "shop_db.1_anonymous.data")] {
+        let (mut leader, mut spec) = (Leader::new(), in_project("db", &["/srv/db"]));
+        spec.container.change_options(|options| options.project = None);
+        leader.set_schedule("@hourly");
+        let db = leader.deploy(spec);
+        leader.attempt_backup(db, 0, true);
+        leader.finish_tasks();
+        leader.0.pass(Duration::from_mins(5));
+        let (name, target, origin) = ("shop_db.1.g1-0".to_owned(), "/data".to_owned(), String::new());
+        let volume = ObservedVolume { name, target, anonymous: true, origin, conflicts: Vec::new() };
+        let (instance, id) = (leader.0.live(db)[0].id, leader.runs_on(db).unwrap());
+        leader.0.report_change(instance, |observed| observed.volumes = vec![volume]);
+        assert_eq!(leader.due_services(), [db], "its first write");
+        let backup = leader.attempt_backup(db, 0, true).unwrap();
+        assert_eq!(backup.volumes, ["shop_db.1_anonymous.data", "shop_host.srv.db"]);
+        leader.finish_tasks();
+        assert_eq!(["shop_db.1.g1-0", "/srv/db"].map(|source| leader.gap(id, source)), [None, None]);
+
+        leader.0.judge(id, Liveness::Down);
+        if is_removed {
+            leader.0.accept(CommandKind::DeleteNode { id, expected: None, force: true });
+        }
+        leader.settle();
+        assert_eq!(leader.restore_elsewhere(&backup), ["/srv/db"]);
+        let (state, new) = (&leader.0.state, leader.runs_on(db).unwrap());
+        let anonymous = state.volumes().anonymous_volumes(state.service(db).unwrap(), SLOT).into_values();
+        assert_ne!(new, id);
+        assert_eq!(Vec::from_iter(anonymous.map(|one| (one.node, one.source.as_str()))), [(new, restored)]);
+    }
+}
+
+#[test]
+fn an_empty_volume_is_saved_again_at_its_first_write_only() {
+    let mut leader = Leader::new();
+    leader.set_schedule("@hourly");
+    let db = leader.deploy(in_project("db", &["rows"]));
+    let node = leader.runs_on(db).unwrap();
+    // Whether the agent finds the volume empty, and whether its next write then starts a backup.
+    for (minutes, is_empty, is_awaited) in [(5, true, true), (60, false, false), (5, true, false)] {
+        leader.complete(TaskStep::Opening);
+        let unwritten = Vec::from_iter(is_empty.then(|| "/rows".to_owned()));
+        leader.respond_with(TaskStep::Saving, vec![Snapshot { unwritten, ..leader.backup_of(db) }]);
+        leader.finish_tasks();
+        leader.0.pass(Duration::from_mins(minutes));
+        let id = VolumeTaskId::from_random(leader.0.bits());
+        let next = leader.planner().save_first_write(id, node, "/rows");
+        assert_eq!(next.is_some(), is_awaited);
+        next.into_iter().for_each(|next| leader.commit(next));
+        assert_eq!(leader.planner().unwritten_directories(), []);
+        leader.settle();
+    }
+}
+
+#[test]
+fn a_replica_that_starts_slowly_gets_its_first_backup_within_a_minute() {
+    let mut leader = Leader::new();
+    leader.set_schedule("@hourly");
+    let db = leader.0.create(in_project("db", &["rows"]));
+    leader.0.plan_out();
+    leader.0.report(leader.0.live(db)[0].id, InstancePhase::Running);
+    assert_eq!(leader.due_services(), []);
+    leader.0.pass(Duration::from_secs(45));
+    assert_eq!(leader.due_services(), [db]);
+}
+
+impl Leader {
+    /// Fails a backup at its limit, and returns that in seconds.
+    fn overrun(&mut self, service: ServiceId) -> u64 {
+        let limit = self.0.state.volumes().pause_limit(self.0.state.service(service).unwrap(), SLOT);
+        let change = VolumeChange::BackupFailed { reason: format!("it needs a pause of over {limit:?}") };
+        self.0.accept(CommandKind::Volumes(VolumeCommand { service, slot: SLOT, change }));
+        limit.as_secs()
+    }
+
+    fn hours_until_due(&mut self) -> Option<u32> {
+        (0..48).find(|hours| {
+            self.0.pass(Duration::from_hours((*hours).min(1).into()));
+            !self.due_services().is_empty()
+        })
+    }
+}
+
+#[test]
+fn data_that_outgrows_the_pause_gets_one_long_pause_a_day_in_its_quietest_hour() {
+    for (has_history, first) in [(false, 0), (true, 5)] {
+        let mut leader = Leader::new();
+        let service = leader.deploy(in_project("db", &["rows"]));
+        let now = DemandHistory::bucket(leader.0.now);
+        for bucket in (now - 288..now).filter(|_| has_history) {
+            let need_milli = if bucket / 12 % 24 == (now / 12 + 5) % 24 { 1 } else { 100 };
+            let demand = DemandBucket { service, metric: AutoscaleMetric::Cpu, target_milli: 1, need_milli };
+            leader.0.accept(CommandKind::RecordDemand { bucket, demands: vec![demand] });
+        }
+        leader.set_schedule("@hourly");
+        assert_eq!((leader.overrun(service), leader.hours_until_due()), (5, Some(first)));
+        assert_eq!((leader.overrun(service), leader.hours_until_due()), (60, Some(24)));
+        for (seconds, hours) in [(30, 24), (4, 1)] {
+            leader.settle();
+            leader.complete(TaskStep::Opening);
+            let saved = Snapshot { pause: Duration::from_secs(seconds), ..leader.backup_of(service) };
+            leader.respond_with(TaskStep::Saving, vec![saved]);
+            leader.finish_tasks();
+            assert_eq!(leader.hours_until_due(), Some(hours), "{seconds}");
+        }
+    }
+}
+
+#[test]
+fn a_dump_replaces_data_only_after_that_is_saved() {
+    for (overwrite, is_saved) in [(false, true), (false, false), (true, false)] {
+        let mut leader = Leader::new();
+        let db = leader.deploy(dumping());
+        let (state, node) = (&leader.0.state.clone(), leader.runs_on(db).unwrap());
+        let (replica, dump) = (Replica::new(state, state.service(db).unwrap(), SLOT), Snapshot::default());
+        let request = RestoreRequest { overwrite, ..RestoreRequest::default() };
+        let (work, _) = request.replace(state, &Caller::Root, &replica, &dump, node).unwrap();
+        let steps = leader.submit(VolumeWork::Restore(work), node).unwrap();
+        assert_eq!(steps, [if overwrite { "restore loading" } else { "restore saving" }]);
+        if is_saved {
+            assert_eq!(leader.complete(TaskStep::Saving), ["restore loading"]);
+        } else if !overwrite {
+            let planner = leader.planner();
+            leader.commit(planner.fail(planner.tasks.active().next().unwrap(), "exit code 1"));
+            let known = leader.0.state.volumes().backups_of(db, SLOT);
+            assert!(!known.lacks_data() && known.failed_restore.unwrap().reason.contains("--overwrite"));
+        }
     }
 }
