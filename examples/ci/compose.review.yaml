@@ -1,5 +1,5 @@
-# Only an operator can delete a named volume, so a review stack uses anonymous ones. They outlast its updates, and
-# expire 7 days after it is removed. Backups would remain, so it has none.
+# A review stack uses anonymous volumes. They outlast its updates, and skein volume prune deletes those of all
+# removed stacks at once. Backups would remain, so it has none.
 services:
   web:
     volumes: ["/site/uploads"]

@@ -116,12 +116,7 @@ impl NodeService for Api {
                 if !force {
                     check_no_data(&self.store.snapshot(), &node)?;
                 }
-                let has_data = !self.store.snapshot().volumes().replicas_tied_to(node.id).is_empty();
-                let kind = if has_data && (force || node.liveness == Liveness::Down) {
-                    CommandKind::AbandonNode { id: node.id, expected }
-                } else {
-                    CommandKind::DeleteNode { id: node.id, expected, force }
-                };
+                let kind = self.store.snapshot().node_removal(node.id, expected, force);
                 write.run(&self.store, kind).await?;
             }
             // This is a retry, and the node has already been removed.

@@ -43,10 +43,7 @@ pub enum Excuse {
     RecentSnapshot,
     /// The user has deployed the directory with `--accept-storage-change`.
     AcceptedChange,
-    /// The anonymous volume belongs to a service that was removed a week ago.
-    Expired,
-    /// The replica had to leave unnamed storage behind, and the user was warned.
-    WarnedDeparture,
+
     /// The standby has taken over the replicated volume that the container uses.
     FormerPrimary,
     /// The machine has data or a master.

@@ -13,7 +13,7 @@ pub enum Promise {
     SingletonsRunOnce,
     /// An additional replica is not placed where the memory usage that was measured leaves no capacity for it.
     ExtraReplicasFit,
-    /// A replica finds what it wrote, unless its disk was lost or its kind of mount allows a new start.
+    /// A replica finds what it wrote, whatever its kind of mount, unless the user has given that up.
     DataStaysWithReplica,
     /// Services that mount one volume see each other's data.
     VolumesAreShared,

@@ -20,7 +20,6 @@ x-base: &base
   stop_grace_period: 1s
   environment: { RELEASE: first }
   deploy: { update_config: { monitor: 1s } }
-  x-skein: { data: { failover_after: 1s } }
 services:
   named: { <<: *base, volumes: ['data:/data'] }
   bind: { <<: *base, volumes: ['/srv:/data'] }
@@ -95,17 +94,10 @@ async fn check_columns(titles: &[&str]) -> Result<()> {
         for (service, expected) in &cells {
             let marker = format!("{title} {service}");
             let is_kept = reads(&cluster, service, &marker).await?;
-            let search = format!("grep -rqx --include marker '{marker}' /srv /var/lib/docker/volumes");
-            let remains = cluster.node("n2")?.output(&search).await?.status.success()
-                && cluster
-                    .skein(&["events"])
-                    .await?
-                    .contains(&format!("{service}.1 starts without its data"));
-            let found = match (is_kept, waited.contains(service), remains) {
-                (true, true, _) => "waits",
-                (true, false, _) => "kept",
-                (false, _, true) => "left behind",
-                (false, _, false) => "lost",
+            let found = match (is_kept, waited.contains(service)) {
+                (true, true) => "waits",
+                (true, false) => "kept",
+                (false, _) => "lost",
             };
             ensure!(found == *expected, "{marker}: {found}, but the manual has: {expected}");
         }
@@ -144,7 +136,7 @@ async fn disturb(cluster: &Deployment, title: &str, cells: &[(String, &str)]) ->
     Ok(waited)
 }
 
-/// Waits until each service runs on `n1` or waits for `n2` without a deadline, and returns the latter.
+/// Waits until each service runs on `n1` or waits for `n2`, and returns the latter.
 async fn after_failover(cluster: &Deployment, cells: &[(String, &str)]) -> Result<Vec<String>> {
     let mut waiting = Vec::new();
     for (service, _) in cells {
@@ -154,7 +146,7 @@ async fn after_failover(cluster: &Deployment, cells: &[(String, &str)]) -> Resul
                 .skein(&["service", "ps", "-o", "wide", service])
                 .await
                 .map_err(|error| format!("{error:#}"))?;
-            let waits = shown.contains("volumes are on n2") && !shown.contains("starts elsewhere");
+            let waits = shown.contains("volumes are on n2") || shown.contains("waiting for node n2");
             wait::expect(waits || shown.contains(" n1 "), || shown.clone()).map(|()| waits)
         });
         waiting.extend(waits.await?.then(|| service.clone()));

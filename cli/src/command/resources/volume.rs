@@ -3,6 +3,7 @@
 //! Invariant: Ctrl-C stops only the CLI. The cluster finishes any copy, backup or restore that it has started.
 
 mod forget;
+mod prune;
 mod relocate;
 mod restore;
 pub mod undeployed;
@@ -17,7 +18,7 @@ use skein_proto::v1::{
     create_volume_backup_response::News as BackupNews, verify_volume_backups_response::News as VerifyNews,
 };
 
-use self::{forget::ForgetArgs, relocate::MoveArgs, restore::RestoreArgs};
+use self::{forget::ForgetArgs, prune::PruneArgs, relocate::MoveArgs, restore::RestoreArgs};
 use crate::{app::App, completion, failure::Failure, terminal::meter::ProgressMeter};
 
 /// How long a deployment waits for the list of backups.
@@ -31,6 +32,7 @@ pub enum VolumeSubcommand {
     Ls(LsArgs),
     Inspect(InspectArgs),
     Rm(RmArgs),
+    Prune(PruneArgs),
     Copy(CopyArgs),
     Move(MoveArgs),
     Promote(PromoteArgs),
@@ -197,6 +199,7 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
             }
             app.report(&format!("{} removed from {}\n", volume.name, volume.node))
         }
+        VolumeSubcommand::Prune(args) => prune::run(app, args).await,
         VolumeSubcommand::Copy(args) => copy(app, args).await,
         VolumeSubcommand::Move(args) => relocate::run(app, args).await,
         VolumeSubcommand::Promote(PromoteArgs { name, accept_data_loss }) => {

@@ -1,6 +1,7 @@
 //! Replicas stay with their data. `tests/tests/e2e/data.rs` checks the manual's table on machines.
 
 mod copies;
+mod ties;
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +23,7 @@ use skein_master_state::{
 use super::*;
 use crate::{
     data_warnings::{data_warnings, split_volumes},
-    testing::{Cluster, Planning as _, publishing, replicated, reserving, with_image},
+    testing::{Cluster, Planning as _, publishing, replicated, reserving},
 };
 
 const FIRST: Slot = Slot::Number(1);
@@ -169,6 +170,8 @@ fn a_returning_node_keeps_only_what_was_not_replaced() {
         [(&["data"][..], 600, true), (&["/data"], 30, true), (&["/data"], 60, false), (&[], 0, false)]
     {
         let (mut cluster, db, node) = running(sources);
+        let policy = DataPolicy { failover_after: Some(Duration::from_secs(45)), ..DataPolicy::default() };
+        cluster.update(db.service, ServiceSpec { data: Some(Box::new(policy)), ..mounting("db", sources) });
         cluster.judge(node, Liveness::Down);
         cluster.settle();
         cluster.pass(Duration::from_secs(seconds));
@@ -198,48 +201,6 @@ fn an_instance_that_never_ran_does_not_return_to_split_a_volume() {
     }
     cluster.scale(crowd, 0);
     assert_eq!(node_of(&mut cluster, web), node_of(&mut cluster, worker));
-}
-
-#[test]
-fn an_update_names_a_written_anonymous_volume_which_stays_as_long_as_its_service() {
-    let (mut cluster, db, node) = running(&[]);
-    report_volume(&mut cluster, db.service, true, "");
-    cluster.pass(ANONYMOUS_RETENTION * 2);
-    assert_eq!(needs(&cluster, node), [DataNeed::InUse]);
-    let update = with_image(mounting("db", &[]), "db:2");
-    cluster.update(db.service, update.clone());
-    assert!(data_warnings(&cluster.state, &update)[0].contains("/mnt/data"));
-    cluster.settle();
-    assert_eq!((needs(&cluster, node), events(&cluster, "DataLeftBehind")), (vec![DataNeed::LeftBehind], 1));
-    cluster.pass(ANONYMOUS_RETENTION * 2);
-    assert_eq!(
-        (needs(&cluster, node), cluster.state.volumes().expired_volumes(cluster.now)),
-        (vec![DataNeed::LeftBehind], Vec::new())
-    );
-}
-
-#[test]
-fn an_anonymous_volume_expires_only_after_its_service_is_removed() {
-    let (mut cluster, db, node) = running(&[]);
-    let expired = |cluster: &mut Cluster, after| {
-        cluster.pass(after);
-        cluster.state.volumes().expired_volumes(cluster.now).len()
-    };
-    report_volume(&mut cluster, db.service, true, "");
-    cluster.scale(db.service, 0);
-    cluster.settle();
-    assert_eq!(
-        (expired(&mut cluster, ANONYMOUS_RETENTION * 2), needs(&cluster, node)),
-        (0, vec![DataNeed::Stopped])
-    );
-    remove(&mut cluster, db.service);
-    assert_eq!([1, 2].map(|_| expired(&mut cluster, ANONYMOUS_RETENTION * 2 / 3)), [0, 1]);
-    let rescue = cluster.create(on(&cluster.state.node_name(node), mounting("rescue", &["data"])));
-    assert_eq!(expired(&mut cluster, Duration::ZERO), 0);
-    cluster.settle();
-    report_volume(&mut cluster, rescue, false, "");
-    remove(&mut cluster, rescue);
-    assert_eq!(expired(&mut cluster, ANONYMOUS_RETENTION * 2), 0);
 }
 
 #[test]

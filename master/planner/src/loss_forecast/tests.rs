@@ -127,7 +127,8 @@ fn nothing_restarts_without_a_majority_of_the_masters() {
 fn a_host_path_of_a_stack_is_left_behind_after_the_failover_delay() {
     let mut spec = project("cache", &["/srv/cache"]);
     spec.container.change_options(|options| options.project = None);
-    let after = spec.failover_after();
+    let after = MINUTE;
+    spec.data.get_or_insert_default().failover_after = Some(after);
     let (mut cluster, ids) = deployed([spec]);
     assert_eq!(
         own_fate(&mut cluster, ids[0]),

@@ -367,8 +367,8 @@ fn anonymous_volumes(assignment: &Assignment) -> Vec<ObservedVolume> {
     let Assignment { service, ref service_name, slot, generation, .. } = *assignment;
     let generation = assignment.container.volume_generation(generation);
     // Each simulated node has its own engine, so the names need not differ.
-    let name =
-        VolumeScope { node: NodeId::from_random(1), service, service_name, slot, generation }.name("/data");
+    let scope = VolumeScope { node: NodeId::from_random(1), service, service_name, slot, generation };
+    let name = assignment.anonymous_volumes.get("/data").cloned().unwrap_or_else(|| scope.name("/data"));
     vec![ObservedVolume {
         name,
         target: "/data".to_owned(),

@@ -303,9 +303,7 @@ impl SimCluster {
                 config.scheduling.rebalance.max_moves = Some(3);
                 CommandKind::ConfigureCluster { expected: None, config: Arc::new(config) }
             }
-            UserCommand::Forget { node, force } => {
-                CommandKind::DeleteNode { id: self.nodes[*node].id, expected: None, force: *force }
-            }
+            UserCommand::Forget { node, force } => state.node_removal(self.nodes[*node].id, None, *force),
             _ => return None,
         })
     }

@@ -256,23 +256,3 @@ fn a_project_does_not_wait_indefinitely_for_its_logs() {
     cluster.pass(Duration::from_mins(2));
     assert!(node_of(&mut cluster, web).is_some_and(|other| other != node));
 }
-
-#[test]
-fn a_project_waits_for_its_only_copy_until_the_node_is_drained() {
-    let delay = Some(Duration::from_mins(1));
-    for (paths, failover_after) in [(&[][..], None), (&[], delay), (&["/srv"], None), (&["/srv"], delay)] {
-        let mut cluster = cluster_at(FeatureLevel::NEWEST);
-        let data = failover_after.map(|_| Box::new(DataPolicy { failover_after, ..DataPolicy::default() }));
-        let db = cluster.create(ServiceSpec { data, ..project("db", paths) });
-        let node = node_of(&mut cluster, db).unwrap();
-        if paths.is_empty() {
-            report_volume(&mut cluster, db, true, "");
-        }
-        cluster.judge(node, Liveness::Down);
-        cluster.settle();
-        cluster.pass(Duration::from_hours(1));
-        assert_eq!(node_of(&mut cluster, db).is_some(), failover_after.is_some());
-        cluster.set_availability(node, Availability::Drained);
-        assert!(node_of(&mut cluster, db).is_some_and(|other| other != node));
-    }
-}

@@ -6,14 +6,17 @@
 //! See `data_placement` in `master/planner` for how the ties of related replicas combine.
 
 use skein_common::{
-    NodeId, ServiceId,
+    NodeId, Revision, ServiceId,
     instance::{Instance, Slot},
     node::{Availability, Liveness, Node},
     service::ServiceSpec,
 };
 
 use super::{DataRecord, VolumeIndex};
-use crate::state::{ClusterState, DataKind, Service};
+use crate::{
+    CommandKind,
+    state::{ClusterState, DataKind, Service},
+};
 
 impl VolumeIndex<'_> {
     /// Whether a replica with this spec waits for the node with the data, even if that is drained or down.
@@ -43,7 +46,7 @@ impl VolumeIndex<'_> {
 
     /// The numbered replicas that would start without their data if the node were removed.
     #[must_use]
-    pub fn replicas_tied_to(self, node: NodeId) -> Vec<(ServiceId, Slot)> {
+    pub(crate) fn replicas_tied_to(self, node: NodeId) -> Vec<(ServiceId, Slot)> {
         // The users of a mirror continue on its other node.
         let services = self.state.services().filter(|one| {
             one.owner.is_none()
@@ -107,6 +110,17 @@ impl VolumeIndex<'_> {
 }
 
 impl ClusterState {
+    /// The command for a user's removal of a node, after which no replica starts without its data.
+    #[must_use]
+    pub fn node_removal(&self, id: NodeId, expected: Option<Revision>, force: bool) -> CommandKind {
+        let may_remove = force || self.node(id).is_some_and(|node| node.liveness == Liveness::Down);
+        if may_remove && !self.volumes().replicas_tied_to(id).is_empty() {
+            CommandKind::AbandonNode { id, expected }
+        } else {
+            CommandKind::DeleteNode { id, expected, force }
+        }
+    }
+
     pub(crate) fn keep_volume(&mut self, node: NodeId, volume: &str) {
         self.change_data(
             |_, one| one.node == node && one.source == volume,

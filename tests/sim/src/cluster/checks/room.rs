@@ -2,20 +2,19 @@
 //!
 //! Invariant: this calls no code of the scheduler, and reads none of its explanations.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use skein_common::{
     NodeId,
     instance::{DesiredState, Instance, Slot},
     node::{Availability, Node},
-    service::{Mount, MountKind, PortPublishing, ServiceSpec},
+    service::{PortPublishing, ServiceSpec},
 };
 use skein_master_state::{ClusterState, command::Plan, storage::volume_backups::StopCause};
 
 use crate::{
     cluster::{SimCluster, engine::storage_of, rules, sizing::memory_of},
     coverage::Excuse,
-    story::{NETWORK_SHARE, VOLUME_IMAGE},
 };
 
 /// A victim's priority is lower by at least this.
@@ -24,12 +23,8 @@ const PREEMPTION_GAP: u8 = 10;
 const DEVICE_MILLIS: u64 = 1_000;
 /// The share of its measured memory that is set aside for an instance.
 const MARGIN_PERCENT: u64 = 115;
-/// How long a replica waits for unnamed storage on a dead machine, including the time to notice its death.
-const DATA_WAIT: u64 = 120_000;
-/// The same during a rolling reboot.
+/// How long a rolling reboot waits for a machine.
 const REBOOT_WAIT: u64 = 17 * 60_000;
-/// The host paths for which not even a project's only replica waits.
-const SCRATCH_TREES: [&str; 4] = ["/tmp", "/var/cache", "/var/log", "/var/tmp"];
 
 fn occupants(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Arc<Instance>> {
     state.instances_on(node).filter(|one| one.occupies().is_some())
@@ -78,21 +73,6 @@ fn admits(state: &ClusterState, node: &Node, spec: &ServiceSpec) -> bool {
             .ports
             .iter()
             .any(|one| matches!(one.publish, PortPublishing::Host { port } if is_taken(port)))
-}
-
-/// Whether the replica waits indefinitely for unnamed storage on a dead machine.
-fn waits_for_only_copy(spec: &ServiceSpec) -> bool {
-    let is_data = |mount: &Mount| {
-        mount.kind == MountKind::Bind
-            && !mount.read_only
-            && mount.source != NETWORK_SHARE
-            && !SCRATCH_TREES.iter().any(|tree| Path::new(&mount.source).starts_with(tree))
-    };
-    spec.is_in_project()
-        && spec.replicas() == Some(1)
-        && spec.autoscale.is_none()
-        && spec.data.as_ref().is_none_or(|policy| policy.failover_after.is_none())
-        && (spec.container.image == VOLUME_IMAGE || spec.container.mounts.iter().any(is_data))
 }
 
 /// Whether a pending instance of a higher priority needs the victim's node, and fits there only after preemptions.
@@ -151,7 +131,6 @@ impl SimCluster {
             let slot = if let Slot::Number(number) = instance.slot { number } else { 0 };
             self.bindings.binds(node, &spec.name, &spec.container, slot)
                 && storage.is_some_and(|name| !self.nodes[node].stale.contains(name))
-                && !self.may_leave_data(node, spec)
         };
         let mut members = (0..self.nodes.len()).filter(|node| state.node(self.nodes[*node].id).is_some());
         // A path that no container has used yet is also only at home, which is the first machine.
@@ -172,21 +151,6 @@ impl SimCluster {
         instance.node.is_some_and(|node| self.user.has_drained(node))
             && !is_replaceable
             && self.lacks_room(&Instance { node: None, ..instance.clone() })
-    }
-
-    /// Whether the machine has been out for so long that replicas no longer wait for their unnamed storage on it.
-    fn may_leave_data(&self, node: usize, spec: &ServiceSpec) -> bool {
-        let machine = &self.nodes[node];
-        let is_named = spec.container.mounts.iter().any(|mount| mount.kind == MountKind::Volume);
-        let limit = if self.is_rebooting(node) { REBOOT_WAIT } else { DATA_WAIT };
-        let fault = machine.fault.filter(|fault| fault.takes_machine() && !self.is_mass_outage());
-        // A reader stays with the service that writes to its storage.
-        let storage = storage_of(&spec.name, &spec.container);
-        let specs = self.raft.state.services().map(|one| one.spec.as_ref());
-        let sharers = specs.filter(|one| storage_of(&one.name, &one.container) == storage);
-        !is_named
-            && !sharers.chain([spec]).any(waits_for_only_copy)
-            && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
     }
 
     /// Whether a rolling reboot may still be waiting for the machine.

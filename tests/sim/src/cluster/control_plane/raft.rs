@@ -111,10 +111,10 @@ impl SimCluster {
         self.count(&command, &applied);
         if self.settings.story {
             self.record_interruptions(&before, &applied);
-            self.record_unavailable_nodes(&before);
+
             self.record_lost_replicas(&before);
             self.check_removed_nodes(&before);
-            self.record_removals(&command, &applied);
+
             if applied.outcome.is_ok() {
                 self.check_node_restores(&command);
                 self.record_moves(&command);

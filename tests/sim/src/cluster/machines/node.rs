@@ -59,8 +59,6 @@ pub struct SimNode {
     pub obeyed: u64,
     /// The latest period in which the machine does not respond to other nodes.
     pub silence: Range<u64>,
-    /// The last time at which the node was down, or drained by the user.
-    pub unavailable_until: u64,
     pub destroyed_at: Option<u64>,
     /// Since when the machine has been dead, although its provider lists it.
     pub hung_at: Option<u64>,
@@ -147,7 +145,6 @@ impl SimNode {
             checkpoint: AgentCheckpoint::default(),
             obeyed: 0,
             silence: 0..0,
-            unavailable_until: 0,
             destroyed_at: None,
             hung_at: None,
             is_interrupted: false,

@@ -165,7 +165,7 @@ impl SimCluster {
                         && (node.system.has_master
                             || !state.volumes().data_on(node.id, state.time()).is_empty()))
         })?;
-        let removal = CommandKind::DeleteNode { id: lost.id, expected: None, force: true };
+        let removal = state.node_removal(lost.id, None, true);
         self.narrate(&format!("the user removes {}", lost.name));
         self.propose_as("operator", leader, self.raft.epoch, removal, ProposalOrigin::Unawaited);
         Some(())

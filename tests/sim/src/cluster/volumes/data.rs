@@ -6,29 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
-    Revision, ServiceId,
-    event::{Event, EventSeverity, EventSubject},
-    instance::{Instance, Slot, assignment::Assignment},
-    node::Liveness,
+    ServiceId,
+    instance::{Instance, assignment::Assignment},
 };
-use skein_master_state::{
-    AppliedCommand, ClusterState, Command, CommandKind, StateChange,
-    storage::volume_tasks::{TaskStep, VolumeWork},
-    workloads::lifecycle::StackAction,
-};
+use skein_master_state::workloads::lifecycle::StackAction;
 
 use crate::{
     cluster::{
         SimCluster,
         engine::{Directory, DirectoryKind, Rows},
-        weeks::DAY,
     },
     coverage::Excuse,
     promise::Promise,
 };
-
-/// How long the anonymous volumes of a removed service are kept.
-const RETENTION: u64 = 7 * DAY;
 
 #[derive(Debug, Default)]
 pub struct DataLedger {
@@ -38,10 +28,7 @@ pub struct DataLedger {
     writers: BTreeSet<String>,
     /// The node on which each service has last written to each directory.
     used: BTreeMap<(String, String), usize>,
-    /// The calendar time of each service's removal.
-    removed: BTreeMap<ServiceId, u64>,
-    /// The replicas of which a backup has succeeded.
-    saved: BTreeSet<(ServiceId, Slot)>,
+
     /// The volumes that the user has asked to delete, until the project is deployed again.
     doomed: BTreeSet<String>,
     /// The replicas whose next backup the user has requested with `--fresh-start`.
@@ -56,15 +43,12 @@ struct WrittenRow {
     row: usize,
     node: usize,
     directory: Directory,
-    at: u64,
-    revision: Revision,
+
     /// `None` = a container outside the cluster.
     service: Option<ServiceId>,
     writer: String,
     /// Why the next reader may miss the row.
     given_up: Option<Excuse>,
-    /// The row was lost with its node, and its replica must wait for the user.
-    has_backup: bool,
 }
 
 impl DataLedger {
@@ -75,9 +59,9 @@ impl DataLedger {
         let first = self.latest.remove(&key).zip(rows.last());
         self.latest
             .retain(|(name, _), written| name != volume || ![from, Some(node)].contains(&Some(written.node)));
-        self.latest.extend(first.map(|(written, row)| {
-            (key, WrittenRow { row: *row, node, given_up: None, has_backup: false, ..written })
-        }));
+        self.latest.extend(
+            first.map(|(written, row)| (key, WrittenRow { row: *row, node, given_up: None, ..written })),
+        );
         self.rewound.insert((node, volume.to_owned()), (Excuse::Requested, BTreeSet::new()));
     }
 
@@ -99,57 +83,15 @@ impl DataLedger {
     }
 }
 
-/// All replicas in a project use one copy of a directory, and each version outside a project gets a new image volume.
+/// All replicas in a project use one copy of a directory. An image volume belongs to one replica of one service.
 fn data_set(process: &Assignment, directory: &Directory) -> (String, u32) {
     match directory.kind {
-        DirectoryKind::ImageVolume if process.container.is_in_project() => {
-            (process.service.to_string(), process.slot)
-        }
-        DirectoryKind::ImageVolume => (format!("{} {}", process.service, process.generation), process.slot),
+        DirectoryKind::ImageVolume => (process.service.to_string(), process.slot),
         _ => (directory.name.clone(), if process.container.is_in_project() { 1 } else { process.slot }),
     }
 }
 
 impl SimCluster {
-    pub(in crate::cluster) fn record_unavailable_nodes(&mut self, state: &ClusterState) {
-        for node in &mut self.nodes {
-            let is_down = state.node(node.id).is_some_and(|node| node.liveness == Liveness::Down);
-            if is_down || self.user.has_drained(node.id) {
-                node.unavailable_until = self.now;
-            }
-        }
-    }
-
-    /// Follows the removals of services and nodes, and the backups that have succeeded.
-    pub(in crate::cluster) fn record_removals(&mut self, command: &Command, applied: &AppliedCommand) {
-        if let CommandKind::VolumeTask(update) = &command.kind
-            && let Some(task) = update.task.as_ref().filter(|task| task.step == TaskStep::Succeeded)
-            && let (VolumeWork::Backup { service, slot, .. }, Ok(_)) = (&task.work, &applied.outcome)
-        {
-            self.data.saved.insert((*service, *slot));
-        }
-        for change in &applied.changes {
-            match change {
-                StateChange::Service { service, deleted: true } => {
-                    self.data.removed.insert(service.id, self.calendar());
-                }
-                StateChange::Node { node, deleted: true } => {
-                    let mut latest = std::mem::take(&mut self.data.latest);
-                    for ((_, slot), written) in
-                        latest.iter_mut().filter(|(_, one)| self.nodes[one.node].id == node.id)
-                    {
-                        written.has_backup = written.service.is_some_and(|service| {
-                            self.data.saved.contains(&(service, Slot::Number(*slot)))
-                                && self.processes_of(service).next().is_none()
-                        });
-                    }
-                    self.data.latest = latest;
-                }
-                _ => {}
-            }
-        }
-    }
-
     pub(in crate::cluster) fn record_doomed_volumes(&mut self, action: &StackAction) {
         if let StackAction::Remove(options) = action {
             self.data.doomed.extend(options.volumes.iter().cloned());
@@ -186,22 +128,12 @@ impl SimCluster {
         directory: Directory,
         process: Option<&Assignment>,
     ) {
-        let (row, at, revision) = (self.data.writers.len(), self.now, self.raft.state.revision());
+        let row = self.data.writers.len();
         let writer = process.map_or("Docker Compose", |one| &one.service_name).to_owned();
         self.nodes[node].engine.disk.entry(directory.name.clone()).or_default().insert(row);
         self.data.used.insert((writer.clone(), directory.name.clone()), node);
         let service = process.map(|one| one.service);
-        let written = WrittenRow {
-            row,
-            node,
-            directory,
-            at,
-            revision,
-            service,
-            writer,
-            given_up: None,
-            has_backup: false,
-        };
+        let written = WrittenRow { row, node, directory, service, writer, given_up: None };
         self.data.latest.insert(key, written);
     }
 
@@ -248,24 +180,13 @@ impl SimCluster {
         let (here, there) = (&self.nodes[node], &self.nodes[written.node]);
         let rows = here.engine.disk.get(&directory.name).filter(|_| directory.kind != DirectoryKind::Copy);
         let is_present = rows.is_some_and(|rows| rows.contains(&written.row));
-        let had_to_leave =
-            node != written.node && (there.is_interrupted || there.unavailable_until >= written.at);
-        let is_warning = |event: &Event| {
-            event.severity == EventSeverity::Warning
-                && matches!(event.subject, EventSubject::Instance { service, .. } if service == reader.service)
-                && event.message.contains(&directory.name)
-                && event.message.contains(&there.name)
-        };
-        let was_warned =
-            || self.raft.state.events().any(|event| event.revision > written.revision && is_warning(event));
-        let may_leave = directory.kind != DirectoryKind::Volume && had_to_leave;
         let is_own = reader.service_name == written.writer || written.service.is_none();
         let promise = if is_own { Promise::DataStaysWithReplica } else { Promise::VolumesAreShared };
         // The user accepts empty volumes only at the end of the story.
-        let must_wait = written.has_backup && written.service == Some(reader.service) && !self.calm;
+        let must_wait = written.service == Some(reader.service) && !self.calm;
         let excuse = || match there.destroyed_at {
             Some(_) if !must_wait => Some(Excuse::DiskDestroyed),
-            _ => written.given_up.or((may_leave && was_warned()).then_some(Excuse::WarnedDeparture)),
+            _ => written.given_up,
         };
         self.coverage.check(promise);
         if is_present || self.coverage.excuses(promise, excuse()) {
@@ -331,13 +252,7 @@ impl SimCluster {
         let deleted =
             self.data.latest.extract_if(.., |_, one| one.node == node && one.directory.name == volume);
         let Some((_, written)) = deleted.last() else { return };
-        let removed_at = written.service.and_then(|service| self.data.removed.get(&service));
-        let has_expired = written.directory.kind == DirectoryKind::ImageVolume
-            && removed_at.is_some_and(|at| at + RETENTION <= self.calendar() + crate::cluster::SKEW);
-        let excuse = match self.data.doomed.contains(volume) {
-            true => Some(Excuse::Requested),
-            false => has_expired.then_some(Excuse::Expired),
-        };
+        let excuse = self.data.doomed.contains(volume).then_some(Excuse::Requested);
         if !self.coverage.excuses(Promise::DataIsKept, excuse) {
             self.violate(Promise::DataIsKept, format!("{volume} had the data of {}", written.writer));
         }
