@@ -8,10 +8,7 @@ mod projects;
 use std::sync::Arc;
 
 use skein_common::{Revision, ServiceId, node::Availability, service::OneOff};
-use skein_master_state::{
-    Command, FeatureLevel, command::Actor, storage::data_locations::DataCommand,
-    workloads::deployments::DeployStack,
-};
+use skein_master_state::{Command, FeatureLevel, command::Actor, workloads::deployments::DeployStack};
 
 use super::*;
 use crate::{
@@ -87,12 +84,9 @@ impl SurveyedCluster {
                 survey.entry(self.cluster.node(node)).or_default().insert(source, report);
             }
         }
-        let AdmittedStorage { adopted, recreated, devices, warnings } =
-            admission.decide(&survey).map_err(|error| error.to_string())?;
-        self.warnings = warnings.into_iter().map(|(_, text)| text).collect();
-        self.cluster.accept(CommandKind::Data(DataCommand::Adopt(adopted)));
-        self.cluster.accept(CommandKind::Data(DataCommand::Recreate(recreated)));
-        self.cluster.accept(CommandKind::Data(DataCommand::MissingDevices(devices)));
+        let admitted = admission.decide(&survey).map_err(|error| error.to_string())?;
+        admitted.commands().into_iter().for_each(|finding| _ = self.cluster.accept(finding));
+        self.warnings = admitted.warnings.into_iter().map(|(_, text)| text).collect();
         self.cluster.accept(command);
         self.cluster.settle();
         Ok(())
@@ -119,6 +113,24 @@ fn a_service_follows_existing_data() {
             SurveyedCluster::with_data(&[(node, source)]).runs_on(project("db", &["new", source]), node);
         }
     }
+}
+
+#[test]
+fn a_stack_confirms_new_constraints_and_lost_data_like_a_project() {
+    let in_stack = |sources: &[&str]| {
+        let mut spec = project("db", sources);
+        spec.container.change_options(|options| options.project = None);
+        spec
+    };
+    let mut site = SurveyedCluster::with_data(&[("n1", "/srv/db")]);
+    site.runs_on(on("n1", in_stack(&["/srv/db"])), "n1");
+    site.rejects(on("n2", in_stack(&["/srv/db"])), "because of its constraints");
+    site.intent.accepts_change = true;
+    site.runs_on(on("n2", in_stack(&["/srv/db"])), "n2");
+
+    let mut site = SurveyedCluster::with_data(&[]);
+    site.reachable.pop();
+    site.rejects(in_stack(&["data"]), "unreachable nodes may have its data");
 }
 
 #[test]
