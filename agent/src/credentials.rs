@@ -95,6 +95,8 @@ pub(crate) struct Credentials {
     refusal: Option<KeyRejection>,
     /// The other key has already been tried after the last rejection.
     tried_other: bool,
+    /// The masters know the key as that of a removed node.
+    is_key_removed: bool,
 }
 
 impl Credentials {
@@ -199,6 +201,7 @@ impl Credentials {
     pub(crate) fn record_rejection(&mut self, status: &Status) {
         if status.code() == Code::Unauthenticated && self.saved.membership.is_some() {
             let info = status.get_details_error_info();
+            self.is_key_removed |= info.as_ref().is_some_and(|info| info.reason == "NODE_REMOVED");
             let has_expired = info.is_some_and(|info| info.reason == KEY_EXPIRED);
             self.refusal = Some(if has_expired { KeyRejection::Expired } else { KeyRejection::Unknown });
         }
@@ -304,7 +307,10 @@ impl Credentials {
             }
             answer => answer?,
         };
-        let key = NodeKey { renew_at: Some(renew_at(answer.key_expires_at)), ..key };
+        // Masters that are restored from an earlier backup would report the removal again, which stops all containers.
+        let due =
+            if std::mem::take(&mut self.is_key_removed) { now() } else { renew_at(answer.key_expires_at) };
+        let key = NodeKey { renew_at: Some(due), ..key };
         let membership = Membership { pin, former: Vec::new(), joined: target.masters, learned: Vec::new() };
         saved::save_key(self.folder.as_deref(), &key)
             .and_then(|()| saved::save_membership(self.folder.as_deref(), &membership))

@@ -139,7 +139,7 @@ impl Session {
                 (duplicates, is_removed) = (0, false);
             }
             if reports_removal(&end) && !std::mem::replace(&mut is_removed, true) {
-                self.leave_traffic().await;
+                self.stop_serving().await;
             }
             if !matches!(&end, DisconnectReason::Redirected { leader, .. } if !leader.is_empty()) {
                 let state = if self.credentials.is_key_unknown() {
@@ -232,14 +232,16 @@ impl Session {
         end
     }
 
-    /// A removed node reaches no other node, and its data may have been restored elsewhere. Its clients try another
-    /// address if they are refused, but not after an error.
-    async fn leave_traffic(&self) {
+    /// A removed node reaches no other node, and its replicas may run elsewhere. Its clients try another address if they
+    /// are refused, but not after an error.
+    async fn stop_serving(&self) {
         self.parts.machine.iter().for_each(|machine| machine.note_removal());
-        // In a plaintext cluster, the node registers again.
-        let Some(balancer) = self.parts.balancer.as_ref().filter(|_| self.credentials.is_secure()) else {
+        // In a plaintext cluster, the message is not authenticated, and the node registers again.
+        if !self.credentials.is_secure() {
             return;
-        };
+        }
+        self.parts.worker.note_removal().await;
+        let Some(balancer) = &self.parts.balancer else { return };
         // A later session must send all endpoints again.
         self.parts.network.iter().for_each(|network| network.set_routing_digest(&[]));
         balancer

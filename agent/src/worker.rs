@@ -334,6 +334,12 @@ impl Worker {
             }
             WorkerRequest::Listens(instance) => self.state.mark_server(instance, self.clock.now()),
             WorkerRequest::ShutDown => self.state.shut_down(self.clock.now()),
+            WorkerRequest::Removed => {
+                tracing::info!("stopping all containers of this removed node");
+                self.state.note_removal();
+                self.checkpoints.mark_dirty();
+                self.checkpoints.request_immediate_write();
+            }
             WorkerRequest::Drains { instances, news } => {
                 instances
                     .into_iter()

@@ -151,6 +151,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         awaits_creation: false,
         container_name: None,
         fenced: false,
+        replaceable: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

@@ -14,6 +14,7 @@ mod container_options;
 mod data;
 mod depends_on;
 mod discovery;
+mod fencing;
 mod home;
 mod host_access;
 mod image;

@@ -14837,9 +14837,12 @@ pub struct Assignment {
     #[prost(bool, tag = "19")]
     pub resizable: bool,
     /// An agent that has just started does not start a container for the instance until a master has confirmed the
-    /// assignment. Set for a job, which may have finished, and for a replica whose volumes may be restored on another node.
+    /// assignment. Set for a job, which may have finished, and for a replica that the masters restore automatically.
     #[prost(bool, tag = "18")]
     pub fenced: bool,
+    /// Like `fenced`, but for at most 30 s, and only if the instance has data, which another node may have taken over.
+    #[prost(bool, tag = "99")]
+    pub replaceable: bool,
     /// The volumes and host paths to which no container outside the cluster may write.
     #[prost(string, repeated, tag = "20")]
     pub exclusive_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

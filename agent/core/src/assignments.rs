@@ -10,7 +10,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId,
-    instance::assignment::{Assignment, AssignmentContent, AssignmentUpdate},
+    instance::{
+        DesiredState,
+        assignment::{Assignment, AssignmentContent, AssignmentUpdate},
+    },
 };
 
 /// The set of assignments, and how current it is.
@@ -63,6 +66,14 @@ impl Assignments {
     #[must_use]
     pub fn remembered(self) -> Self {
         Self { synced: false, authoritative: false, ..self }
+    }
+
+    /// Makes every instance stop, until a leader sends another set. Stopped containers and their volumes are kept.
+    pub fn revoke(&mut self) {
+        for assignment in self.set.values_mut().map(Arc::make_mut) {
+            (assignment.desired, assignment.awaits_creation) =
+                (assignment.desired.max(DesiredState::Stop), false);
+        }
     }
 
     pub fn apply(&mut self, update: AssignmentUpdate) -> UpdateOutcome {
@@ -137,12 +148,6 @@ impl Assignments {
     #[must_use]
     pub const fn is_authoritative(&self) -> bool {
         self.authoritative
-    }
-
-    /// Whether a master must confirm the instance's assignment before a container is started for it.
-    #[must_use]
-    pub fn is_fenced(&self, instance: InstanceId) -> bool {
-        !self.authoritative && self.get(instance).is_some_and(|assignment| assignment.fenced)
     }
 
     #[must_use]

@@ -14,6 +14,7 @@ pub mod demand_jump;
 pub mod early_health;
 pub mod endpoints;
 pub mod engine_view;
+mod fence;
 #[cfg(test)]
 mod fuzz;
 pub mod held_instances;

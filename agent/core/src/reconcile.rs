@@ -25,6 +25,7 @@ use crate::{
     container::SeenContainer,
     early_health::{EarlyCheck, EarlyResult, VolumeUse},
     engine_view::{ContainerCheck, ContainerList, EngineView},
+    fence::BootFence,
     image::ImagePulls,
     lifecycle::{self, InstanceGoal, LifecycleInput, LifecycleStep, dependencies, reuse},
     listening,
@@ -73,8 +74,7 @@ pub struct NodeState {
     busy: BTreeSet<InstanceId>,
     /// The donor of each instance whose step in flight takes over a container. The donor counts as busy.
     donors: BTreeMap<InstanceId, InstanceId>,
-    /// Fenced instances that were found running. The node has not rebooted, so their restart policies still apply.
-    survivors: BTreeSet<InstanceId>,
+    fence: BootFence,
     /// No master can be reached.
     is_alone: bool,
     shutdown: Option<Shutdown>,
@@ -163,6 +163,11 @@ impl NodeState {
 
     pub fn assign(&mut self, update: AssignmentUpdate) -> UpdateOutcome {
         self.assignments.apply(update)
+    }
+
+    /// Records that the cluster has removed this node, so its instances may run elsewhere.
+    pub fn note_removal(&mut self) {
+        self.assignments.revoke();
     }
 
     /// Records a list of containers from the engine.
@@ -375,11 +380,9 @@ impl NodeState {
         let probes = assignment.map(|assignment| listening::probes(assignment));
         let probes = probes.as_deref();
         let containers = self.seen.containers(instance);
-        let is_unconfirmed = self.assignments.is_fenced(instance);
-        if is_unconfirmed && containers.iter().any(|container| container.status.is_running()) {
-            self.survivors.insert(instance);
-        }
-        let is_fenced = is_unconfirmed && !self.survivors.contains(&instance);
+        let unconfirmed = assignment.filter(|_| !self.assignments.is_authoritative());
+        let is_fenced = unconfirmed.is_some_and(|own| self.fence.holds(own, containers, now));
+        plan.wake_at = earliest(plan.wake_at, self.fence.wake_at(now).filter(|_| is_fenced));
         let shutdown = self.shutdown.as_ref().map(|shutdown| shutdown.turn(instance, now));
         let situation = LifecycleInput {
             goal,

@@ -58,6 +58,7 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         awaits_creation: false,
         container_name: None,
         fenced: false,
+        replaceable: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

@@ -10,7 +10,9 @@ use skein_common::{
         assignment::{Assignment, ReportedFacts},
     },
     routed::InstanceNetwork,
-    service::{ProcessOverrides, PullPolicy, RestartCondition, RestartPolicy},
+    service::{
+        Mount, MountKind, MountOptions, ProcessOverrides, PullPolicy, RestartCondition, RestartPolicy,
+    },
 };
 
 fn policy(condition: RestartCondition) -> RestartPolicy {
@@ -311,6 +313,44 @@ fn fenced_instance_waits_for_its_assignment_after_a_boot() {
         world.set(if has_moved { Vec::new() } else { vec![db] });
         assert_eq!(starts_within_an_hour(&mut world), fenced && !has_moved);
     }
+}
+
+#[test]
+fn a_replaceable_instance_with_data_waits_briefly_for_a_master_after_a_boot() {
+    for (has_data, is_removed) in [(true, false), (false, false), (true, true)] {
+        let mut world = TestNode::running(RestartPolicy::default());
+        let mut db =
+            Assignment { replaceable: true, ..assignment(1, DesiredState::Run, RestartPolicy::default()) };
+        let (source, target, options) = ("data".to_owned(), "/data".to_owned(), MountOptions::default());
+        let mount = Mount { kind: MountKind::Volume, source, target, read_only: false, options };
+        db.container.mounts.extend(has_data.then_some(mount));
+        world.set(vec![db]);
+        world.restart_agent(false);
+        for container in world.engine.containers.values_mut() {
+            container.status = interrupted(255, world.now, Some(Interruption::Shutdown));
+        }
+        world.calls();
+        world.list();
+        world.settle();
+        world.pass_time(seconds(29));
+        assert_eq!(world.calls().iter().any(|call| call == "start"), !has_data);
+        if is_removed {
+            world.state.note_removal();
+        }
+        assert_eq!(starts_within_an_hour(&mut world), has_data && !is_removed);
+    }
+}
+
+#[test]
+fn a_removed_node_stops_its_containers_and_keeps_them_stopped() {
+    let mut world = TestNode::running(RestartPolicy::default());
+    world.calls();
+    world.state.note_removal();
+    world.settle();
+    world.restart_agent(false);
+    assert!(!starts_within_an_hour(&mut world));
+    let kept = Vec::from_iter(world.engine.containers.values().map(|one| one.status.is_running()));
+    assert_eq!(kept, [false]);
 }
 
 #[test]

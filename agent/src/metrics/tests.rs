@@ -111,6 +111,7 @@ fn container(number: u64) -> RunningContainer {
         awaits_creation: false,
         container_name: None,
         fenced: false,
+        replaceable: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

@@ -144,6 +144,7 @@ mod tests {
             network: InstanceNetwork::HostPorts,
             is_named: name != "job",
             fenced: false,
+            replaceable: false,
             exclusive_sources: Vec::from_iter((name != "web").then(|| "/srv".to_owned())),
             awaited_ports: None,
             must_listen: false,

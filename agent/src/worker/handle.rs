@@ -64,6 +64,7 @@ pub(super) enum WorkerRequest {
     },
     Listens(InstanceId),
     ShutDown,
+    Removed,
     Drains {
         instances: Vec<InstanceId>,
         news: DrainNews,
@@ -142,6 +143,11 @@ impl WorkerHandle {
     /// Starts to stop all containers, because the machine is shutting down.
     pub(crate) async fn shut_down(&self) {
         let _gone = self.requests.send(WorkerRequest::ShutDown).await;
+    }
+
+    /// Stops all containers permanently, because the cluster has removed this node.
+    pub(crate) async fn note_removal(&self) {
+        let _gone = self.requests.send(WorkerRequest::Removed).await;
     }
 
     pub(crate) async fn note_drains(&self, instances: Vec<InstanceId>, news: DrainNews) {

@@ -61,6 +61,7 @@ fn assignment(number: u64, desired: DesiredState) -> Assignment {
         awaits_creation: false,
         container_name: None,
         fenced: false,
+        replaceable: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

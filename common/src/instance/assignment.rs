@@ -46,6 +46,9 @@ pub struct Assignment {
     /// Set for jobs, and for the services of [`crate::service::ServiceSpec::is_fenced`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fenced: bool,
+    /// See [`crate::service::ServiceSpec::is_replaceable`]. Only the agent knows whether the image declares a volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaceable: bool,
     /// The volumes and host paths to which no container outside the cluster may write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclusive_sources: Vec<String>,

@@ -39,7 +39,7 @@ pub struct BackupPolicy {
     pub method: BackupMethod,
     /// Lets a replica resume from its last backup when its node is lost; `None` = it waits for its node.
     pub on_node_loss: Option<NodeLossRestore>,
-    /// Opts out of [`ServiceSpec::is_fenced`].
+    /// Opts out of [`ServiceSpec::is_replaceable`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unfenced: bool,
 }
@@ -195,15 +195,6 @@ impl ServiceSpec {
     /// The mounts of the host paths that a backup could contain, whatever its policy is.
     pub fn savable_host_paths(&self) -> impl Iterator<Item = &Mount> {
         self.mounts_where(|storage| storage.is_saved() && storage.is_host_path())
-    }
-
-    /// Whether a replica may be restored on another node while its own node is down. After a boot, it waits for a
-    /// master, because it would otherwise become a second writer.
-    #[must_use]
-    pub fn is_fenced(&self) -> bool {
-        self.backup.as_ref().is_some_and(|policy| !policy.unfenced)
-            && !self.mode.is_per_node()
-            && self.has_local_volumes()
     }
 }
 

@@ -39,7 +39,7 @@ pub struct SentAssignments {
 type MutableFields = (
     DesiredState,
     Duration,
-    bool,
+    (bool, bool),
     usize,
     Option<u8>,
     Option<Box<ResourceRequirements>>,
@@ -53,7 +53,7 @@ fn mutable_fields(one: &Assignment) -> MutableFields {
     (
         one.desired,
         one.container.stop_grace,
-        one.fenced,
+        (one.fenced, one.replaceable),
         one.exclusive_sources.len(),
         one.priority,
         one.resizable.then(|| Box::new(one.resources)),
@@ -232,6 +232,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         // A node that returns from a snapshot does not know that a job has finished. Backups follow the current spec,
         // even for an instance of an older generation.
         fenced: spec.mode.is_job() || service.is_some_and(|service| service.spec.is_fenced()),
+        replaceable: service.is_some_and(|service| service.spec.is_replaceable()),
         exclusive_sources: service
             .into_iter()
             .flat_map(|service| service.spec.exclusive_mounts())
@@ -395,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_job_waits_for_a_master_after_a_boot() {
+    fn only_a_job_waits_indefinitely_for_a_master_after_a_boot() {
         for is_job in [false, true] {
             let (mut cluster, mut spec) = (Cluster::new(1), replicated("bill", 1));
             if is_job {
@@ -407,7 +408,7 @@ mod tests {
             let mut sent = SentAssignments::new(cluster.node("n1"), 1);
             let update = sent.full_update(&cluster.state, &ConnectionDrains::default());
             let AssignmentContent::Full(set) = update.content else { panic!("a whole set") };
-            assert_eq!(set[0].fenced, is_job);
+            assert_eq!((set[0].fenced, set[0].replaceable), (is_job, true));
         }
     }
 
@@ -436,7 +437,7 @@ mod tests {
         cluster.step();
         let (mut told, drains) = (SentAssignments::new(cluster.node("n1"), 7), ConnectionDrains::default());
         told.full_update(&cluster.state, &drains);
-        for unfenced in [false, true] {
+        for unfenced in [true, false] {
             spec.backup = Some(Box::new(BackupPolicy { unfenced, ..BackupPolicy::default() }));
             cluster.update(id, spec.clone());
             let service = cluster.state.service(id).unwrap().clone();
@@ -444,7 +445,7 @@ mod tests {
                 affected_instances(&cluster.state, [StateChange::Service { service, deleted: false }].iter());
             let update = told.difference(&cluster.state, &drains, affected.into_iter().map(|(_, id)| id));
             let AssignmentContent::Delta { upserts, .. } = update.unwrap().content else { panic!("a delta") };
-            assert_eq!(upserts[0].fenced, !unfenced);
+            assert_eq!((upserts[0].fenced, upserts[0].replaceable), (false, !unfenced));
         }
     }
 

@@ -59,6 +59,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         awaits_creation: false,
         container_name: None,
         fenced: false,
+        replaceable: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

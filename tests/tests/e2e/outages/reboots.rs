@@ -20,6 +20,7 @@ services:
   db:
     image: skein-sample:v1
     volumes: ["data:/data"]
+    x-skein: { backup: false }
     deploy: { placement: { constraints: [node.hostname == n2] } }
   worker:
     image: skein-sample:v1
@@ -29,6 +30,7 @@ services:
     stop_signal: SIGUSR1
     depends_on: [db]
     volumes: ["/root:/app"]
+    x-skein: { backup: false }
     deploy: { placement: { constraints: [node.hostname == n2] } }
 volumes:
   data:
@@ -137,6 +139,11 @@ pub async fn a_node_that_was_removed_in_its_absence_serves_only_after_it_rejoins
         })
         .await?;
         curl_exits_with(refuses).await?;
+        wait::until("the removed node stops its containers", LIMIT, async || {
+            let running = node.run("docker ps --quiet").await.map_err(|error| format!("{error:#}"))?;
+            wait::expect(running.trim().is_empty(), || running.clone())
+        })
+        .await?;
 
         agent.stop().await?;
         cluster.give_token(agent).await?;

@@ -98,7 +98,7 @@ impl Simulation {
         let state = self.cluster.state.clone();
         let live = state.instances_on(node).filter(|one| one.is_live());
         let machine = self.machine(node);
-        machine.assigned = live.map(|one| (one.id, state.spec_of(one).unwrap().is_fenced())).collect();
+        machine.assigned = live.map(|one| (one.id, state.spec_of(one).unwrap().is_replaceable())).collect();
         machine.running.retain(|id| machine.assigned.contains_key(id));
         for one in state.instances_on(node) {
             if one.desired == DesiredState::Remove {
