@@ -308,6 +308,11 @@ impl<'a> GoalTracker<'a> {
                         );
                     } else if let Some(why) = unplaced(app, &on_node).await? {
                         standing.text = format!("{}; {why}", standing.text);
+                    } else if let Some(script) = on_node
+                        .iter()
+                        .find(|one| is_wanted(one) && !has_terminated(one) && !one.explanation.is_empty())
+                    {
+                        standing.text = format!("{}; {}", standing.text, script.explanation);
                     }
                     standing
                 }

@@ -11,6 +11,7 @@ mod machine;
 mod permit;
 mod relief;
 mod rules;
+mod sole_writer;
 
 use skein_common::{
     Timestamp,
@@ -19,18 +20,21 @@ use skein_common::{
 };
 use skein_master_state::ClusterState;
 
-pub(crate) use self::{
-    instance::{
-        PLACEMENT_TIMEOUT, is_declared_interchangeable, is_repeated_by, is_spared_from_preemption,
-        must_finish, prefers_permanent_node, waiting_replacement, waits_for_lost_node,
-    },
-    machine::is_unverified,
-    relief::overfilled_node,
-};
 pub use self::{
+    instance::delays_drain,
     permit::DeletionPermit,
     relief::{next_memory_victim, relief_blockers},
     rules::{Obstacle, Purpose, Ruling},
+};
+pub(crate) use self::{
+    instance::{
+        PLACEMENT_TIMEOUT, awaited_work, is_declared_interchangeable, is_repeated_by,
+        is_spared_from_preemption, must_finish, prefers_permanent_node, waiting_replacement,
+        waits_for_lost_node,
+    },
+    machine::is_unverified,
+    relief::overfilled_node,
+    sole_writer::LostWriter,
 };
 
 /// Answers the questions for one purpose.

@@ -181,6 +181,9 @@ pub struct SecretVersion {
     /// A deployment has set this version, so rolling it back restores the previous one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deployed: bool,
+    /// A job or a one-shot service that has completed does not run again for this version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_results: bool,
 }
 
 /// The re-encrypted content of a secret version.
@@ -237,6 +240,9 @@ pub enum AccessCommand {
         /// Services keep their version until they are updated, or until the secret is set without this flag.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         defer_rollout: bool,
+        /// See [`SecretVersion::keeps_results`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keeps_results: bool,
         /// [`AccessState::cluster_key`] when the content was encrypted.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cluster_key: Option<Digest>,

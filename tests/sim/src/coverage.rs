@@ -27,7 +27,7 @@ pub enum Excuse {
     ContainerFailed,
     /// No node that may take an instance of the service has room for it.
     NoRoom,
-    /// The instance would repeat work that must run once, and that was on a node which is down and not drained by the user.
+    /// The instance would repeat work that must run once, or be the second writer of a share, while a node is down.
     RunsOnce,
     /// The machine has an outage, or has just recovered from one.
     NodeOutage,

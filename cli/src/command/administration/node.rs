@@ -82,9 +82,9 @@ pub struct NodesArgs {
 
 /// Move all instances off nodes and stop placing new ones on them
 ///
-/// Instances are replaced only as fast as each service's disruption limits allow. Jobs are allowed to finish. The data
-/// of highly available projects moves first. Other services with data stay down, unless you pass --move-data. Use
-/// skein node activate to stop draining.
+/// Instances are replaced only as fast as each service's disruption limits allow. Jobs, and a project's scripts, are
+/// allowed to finish. The data of highly available projects moves first. Other services with volumes stay down, unless
+/// you pass --move-data. Use skein node activate to stop draining.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

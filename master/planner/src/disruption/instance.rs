@@ -3,6 +3,7 @@
 use std::{borrow::Cow, time::Duration};
 
 use skein_common::{
+    Timestamp,
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, maintenance::DrainedBy},
     service::{Generation, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder},
@@ -280,12 +281,35 @@ fn not_ready(why: &str) -> Finding {
 }
 
 /// A job or a one-shot service that is stopped would start over. A worker also has no port, and never finishes, so a
-/// service counts only if it may not be restarted at all, or has completed before.
+/// service counts only if it would not be restarted after a failure, or has completed before.
 pub(crate) fn must_finish(state: &ClusterState, instance: &Instance) -> bool {
-    let Some(spec) = state.spec_of(instance) else { return false };
-    let is_server = spec.is_declared_server()
-        || spec.container.has_readiness_check()
-        || state.service(instance.service).is_some_and(|service| service.lifecycle.has_served);
-    let runs_once = spec.restart.condition == RestartCondition::None && !is_server;
+    let (Some(service), Some(spec)) = (state.service(instance.service), state.spec_of(instance)) else {
+        return false;
+    };
+    let is_server =
+        spec.is_declared_server() || spec.container.has_readiness_check() || service.lifecycle.has_served;
+    let may_be_script = state.restart_policy_of(instance).is_some_and(|policy| policy.only_servers)
+        && service.spec.known_labels().movable() != Some(true);
+    let runs_once = (may_be_script || spec.restart.condition == RestartCondition::None) && !is_server;
     spec.mode.is_job() || runs_once || (may_be_one_shot(spec) && state.has_completed_version(&spec.name))
+}
+
+/// Describes the wait for an instance that [`must_finish`].
+pub(crate) fn awaited_work(state: &ClusterState, instance: &Instance) -> String {
+    let is_job = state.spec_of(instance).is_some_and(|spec| spec.mode.is_job());
+    let hint = if is_job { "" } else { "; if it is a worker, give it restart: unless-stopped" };
+    format!("waits for {} to finish, because it would start over{hint}", state.instance_name(instance))
+}
+
+/// Why a user's drain leaves a project's script running. In a stack, only a job says that its work ends, as in Swarm.
+#[must_use]
+pub fn delays_drain(state: &ClusterState, instance: &Instance, now: Timestamp) -> Option<String> {
+    let node = state.node(instance.node?).filter(|node| node.availability == Availability::Drained)?;
+    let waits = state.drained_by(node) == Some(DrainedBy::User)
+        && !node.is_overdue(now)
+        && instance.is_live()
+        && instance.observed.progress.phase >= InstancePhase::Starting
+        && state.spec_of(instance).is_some_and(|spec| spec.is_in_project() && !spec.mode.is_per_node())
+        && must_finish(state, instance);
+    waits.then(|| format!("the drain {}", awaited_work(state, instance)))
 }

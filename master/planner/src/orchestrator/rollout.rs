@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     data_placement::Replica,
-    disruption::{Purpose, Ruling},
+    disruption::{Purpose, Ruling, delays_drain},
     mirrors::mirror_of,
 };
 
@@ -410,7 +410,7 @@ fn must_leave(
     instance: &InstanceWithNode<'_>,
 ) -> Option<String> {
     let service = slots.service;
-    if service.spec.mode.is_per_node() {
+    if service.spec.mode.is_per_node() || delays_drain(draft.state, instance, draft.now).is_some() {
         return None;
     }
     let current = instance.generation == service.generation;

@@ -22,7 +22,7 @@ use skein_master_state::storage::{
 
 use super::{ReplicaKey, Transition, VolumePlanner, change};
 use crate::{
-    disruption::must_finish,
+    disruption::{awaited_work, must_finish},
     volume_move::{self, MoveRequest},
 };
 
@@ -75,7 +75,7 @@ impl VolumePlanner {
         let mut users = self.state.volumes().instances_using(work.from, &work.volumes);
         match (task.step, users.find(|user| must_finish(&self.state, user))) {
             (TaskStep::Copying, Some(user)) => {
-                format!("copying; the move then waits for {} to finish", self.state.instance_name(user))
+                format!("copying; the move then {}", awaited_work(&self.state, user))
             }
             (TaskStep::Stopping, _) => "stopping its users".to_owned(),
             (TaskStep::Writing, _) => "copying the last changes".to_owned(),

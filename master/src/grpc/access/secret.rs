@@ -49,6 +49,8 @@ impl Api {
                 fingerprint: sealing::fingerprint(key, new.name, new.content),
                 create_only: new.create_only,
                 defer_rollout,
+                // Secrets must also be set during an upgrade.
+                keeps_results: self.store.snapshot().level() >= skein_master_state::FeatureLevel::EIGHTH,
                 cluster_key: access.cluster_key,
                 name: new.name.to_owned(),
             };

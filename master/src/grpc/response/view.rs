@@ -209,7 +209,9 @@ pub fn instance(state: &ClusterState, instance: &Instance) -> v1::Instance {
         state: run_state(RunState::of(state, instance)).into(),
         lost: state.is_out_of_reach(instance),
         explanation: missing_data(state, instance)
-            .map_or_else(|| instance.explanation.clone(), str::to_owned),
+            .map(str::to_owned)
+            .or_else(|| skein_master_planner::disruption::delays_drain(state, instance, state.time()))
+            .unwrap_or_else(|| instance.explanation.clone()),
         created_at: Some(timestamp_to_wire(instance.created_at)),
         created_revision: instance.created_revision.0,
         modified_revision: instance.modified_revision.0,

@@ -145,6 +145,7 @@ impl Api {
             labels,
             create_only: false,
             defer_rollout: true,
+            keeps_results: false,
             cluster_key: state.access().cluster_key,
         };
         deploy.secrets = secrets.into_iter().map(seal).collect();

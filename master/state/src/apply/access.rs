@@ -43,6 +43,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &AccessCommand) -> App
             fingerprint,
             create_only,
             defer_rollout,
+            keeps_results,
             cluster_key,
         } => {
             check_cluster_key(step, *cluster_key)?;
@@ -52,6 +53,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &AccessCommand) -> App
                 sealed,
                 fingerprint: *fingerprint,
                 defer_rollout: *defer_rollout,
+                keeps_results: *keeps_results,
             };
             set_secret(step, name, new, *create_only)
         }
@@ -191,6 +193,7 @@ struct NewVersion<'a> {
     sealed: &'a ConfigBytes,
     fingerprint: Digest,
     defer_rollout: bool,
+    keeps_results: bool,
 }
 
 fn set_secret(
@@ -238,6 +241,7 @@ fn set_secret(
         sealed,
         fingerprint,
         deployed: false,
+        keeps_results: new.keeps_results,
     });
     let message = format!("secret {name} set to version {number}");
     step.stack_event(
@@ -580,6 +584,7 @@ mod tests {
             fingerprint: Digest([content; 32]),
             create_only: false,
             defer_rollout: false,
+            keeps_results: false,
             cluster_key: None,
         }
     }

@@ -212,6 +212,7 @@ fn secrets_and_configs_belong_to_stacks() {
             fingerprint: skein_common::access::Digest([1; 32]),
             create_only: false,
             defer_rollout: false,
+            keeps_results: false,
             cluster_key: None,
         })
     };

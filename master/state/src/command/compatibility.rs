@@ -15,6 +15,7 @@ use skein_common::service::{BackupMethod, ContainerSpec, ServiceSpec};
 
 use super::{Command, CommandKind};
 use crate::{
+    access::AccessCommand,
     feature_level::FeatureLevel,
     storage::{
         data_locations::DataCommand,
@@ -48,6 +49,7 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         CommandKind::AbandonNode { id: _, expected: _ } | CommandKind::Data(DataCommand::Release(_)) => {
             FeatureLevel::EIGHTH
         }
+        CommandKind::Access(AccessCommand::SetSecret { keeps_results: true, .. }) => FeatureLevel::EIGHTH,
         CommandKind::Access(_)
         | CommandKind::Alerts(_)
         | CommandKind::Autoscale { decisions: _ }

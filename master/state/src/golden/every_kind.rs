@@ -75,6 +75,7 @@ fn access() -> Vec<AccessCommand> {
             fingerprint,
             create_only: true,
             defer_rollout: false,
+            keeps_results: false,
             cluster_key: Some(digest(5)),
         },
         AccessCommand::DeleteSecret { name: "password".to_owned() },

@@ -29,6 +29,7 @@ fn commands() -> Vec<Command> {
         fingerprint: Digest([2; 32]),
         create_only: false,
         defer_rollout: true,
+        keeps_results: false,
         cluster_key: None,
     };
     let share = CommandKind::SetOwner {

@@ -527,6 +527,7 @@ fn a_reverted_secret_or_label_requires_confirmation() {
             fingerprint: Digest([content; 32]),
             create_only: false,
             defer_rollout: false,
+            keeps_results: false,
             cluster_key: None,
         }));
     };

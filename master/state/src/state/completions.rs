@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use skein_common::{
+    config::ConfigMount,
     instance::{DesiredState, Slot},
     service::{JobPhase, RestartCondition, ServiceSpec},
 };
@@ -30,11 +31,17 @@ pub(crate) fn is_same_work(one: &ServiceSpec, other: &ServiceSpec) -> bool {
 }
 
 /// Whether the change from one spec to the next is no request to run the service again. Outside projects, a new
-/// version of a secret is such a request, as in Swarm.
-pub(crate) fn keeps_results(before: &ServiceSpec, after: &ServiceSpec) -> bool {
+/// version of a secret is such a request, unless that version keeps results.
+pub(crate) fn keeps_results(state: &ClusterState, before: &ServiceSpec, after: &ServiceSpec) -> bool {
     let (old, new) = (&before.container, &after.container);
+    let is_rotated = |mount: &ConfigMount| {
+        let mut versions = state.access.secrets.get(&mount.config).into_iter().flat_map(|one| &one.versions);
+        versions.any(|version| Some(version.id) == mount.id && version.keeps_results)
+    };
+    let has_same_files = old.configs.len() == new.configs.len()
+        && old.configs.iter().zip(&new.configs).all(|(old, new)| old == new || is_rotated(new));
     old.known_labels().restart_marks() == new.known_labels().restart_marks()
-        && (after.is_in_project() || old.configs == new.configs)
+        && (after.is_in_project() || has_same_files)
         && is_same_work(before, after)
 }
 

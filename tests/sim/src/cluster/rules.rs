@@ -174,7 +174,17 @@ pub fn runs_once(spec: &ServiceSpec) -> bool {
     }
 }
 
-/// The node that is down with an unfinished instance of this slot and version that must not run twice.
+/// The node that is down with the only writer of a network share.
+fn node_of_lost_writer(state: &ClusterState, id: ServiceId) -> Option<&Node> {
+    let spec = &state.service(id)?.spec;
+    let is_single = spec.replicas() == Some(1) && spec.autoscale.is_none();
+    spec.container.mounts.iter().find(|mount| is_single && mount.source == crate::story::NETWORK_SHARE)?;
+    let last =
+        state.instances_of(id).filter(|one| one.node.is_some()).max_by_key(|one| one.created_revision)?;
+    state.node(last.occupies()?).filter(|node| node.liveness == Liveness::Down).map(AsRef::as_ref)
+}
+
+/// The node that is down with an unfinished instance of this slot that must not run twice.
 pub fn node_of_lost_run(
     state: &ClusterState,
     id: ServiceId,
@@ -182,13 +192,14 @@ pub fn node_of_lost_run(
     generation: Generation,
 ) -> Option<&Node> {
     let is_step = matches!(state.service(id)?.purpose, Some(RunPurpose::PreStart { .. }));
-    state.instances_in(id, slot).filter(|_| !is_step).find_map(|old| {
+    let run = state.instances_in(id, slot).filter(|_| !is_step).find_map(|old| {
         let spec = state.spec_of(old).filter(|spec| runs_once(spec))?;
         let is_same = old.generation == generation || !spec.mode.is_job() && state.is_current(old);
         let node = state.node(old.occupies()?)?;
         let is_lost = node.liveness == Liveness::Down && state.drained_by(node) != Some(DrainedBy::User);
         (is_same && is_lost && old.desired == DesiredState::Run).then_some(node.as_ref())
-    })
+    });
+    run.or_else(|| node_of_lost_writer(state, id))
 }
 
 /// Returns an instance that a plan places although it repeats such work.

@@ -124,7 +124,7 @@ async fn a_canary_is_paused_promoted_and_undone() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_waits_until_the_node_is_empty_and_says_why_it_is_not() -> Result<()> {
-    let mut shop = Shop::up(&web("a:1", "", "")).await?;
+    let mut shop = Shop::up(&web("a:1", "", "restart: always")).await?;
     let texts =
         ["skein: timed out: n1 draining", "is pending: 1 node: 1 drained", "skein node drain n1 --force"];
     shop.succeeds("node drain n1 --detach").await?;
@@ -194,9 +194,23 @@ async fn logs_are_selected_by_project_service_and_instance() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_lets_a_script_finish() -> Result<()> {
+    let mut shop =
+        Shop::up("import: { image: 'a:1', deploy: { update_config: { monitor: 100ms } } }").await?;
+    shop.cluster.add_agent(&[]).await?;
+    shop.exits("node drain n1 --wait-timeout 2s", 2, &["waits for shop_import.1 to finish"]).await?;
+    let script = shop.cluster.client.instances("shop_import").await?.remove(0);
+    ensure!(shop.cluster.engine("n1")?.exit(script.id.parse()?, 0));
+    shop.exits("node drain n1", 0, &["n1 drained\n"]).await?;
+    assert_eq!(shop.cluster.engine("n2")?.running(), 0);
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_waits_for_the_last_replacement() -> Result<()> {
     let mut shop =
-        Shop::up("web: { image: 'a:1', deploy: { update_config: { order: stop-first } } }").await?;
+        Shop::up("web: { image: 'a:1', restart: always, deploy: { update_config: { order: stop-first } } }")
+            .await?;
     shop.cluster.add_agent(&[]).await?;
     shop.exits("node drain n1", 0, &[]).await?;
     assert_eq!(shop.succeeds("compose ps --status running --format {{.Node}}").await?, "n2\n");

@@ -109,6 +109,7 @@ fn a_rollback_restores_a_secret_unless_a_user_has_replaced_it() {
         fingerprint: Digest([number; 32]),
         create_only: false,
         defer_rollout: false,
+        keeps_results: false,
         cluster_key: None,
     };
     let version = |number| {

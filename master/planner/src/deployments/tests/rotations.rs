@@ -23,6 +23,11 @@ impl Test {
     }
 
     fn set_key(&mut self, number: u8) {
+        self.rotate_key(number, true);
+    }
+
+    /// Version 0.7 has logged `keeps_results: false`.
+    fn rotate_key(&mut self, number: u8, keeps_results: bool) {
         self.cluster.accept(CommandKind::Access(AccessCommand::SetSecret {
             id: version_id(number),
             name: "key".to_owned(),
@@ -31,6 +36,7 @@ impl Test {
             fingerprint: Digest([number; 32]),
             create_only: false,
             defer_rollout: false,
+            keeps_results,
             cluster_key: None,
         }));
     }
@@ -54,21 +60,23 @@ fn a_rotation_neither_interrupts_nor_repeats_a_single_attempt() {
 }
 
 #[test]
-fn a_rotation_does_not_run_a_job_that_a_rollback_has_restored() {
+fn a_rotation_does_not_run_a_job_that_has_completed_or_that_a_rollback_has_restored() {
     let version = |image| {
         let mut spec = job(image);
         spec.job.backoff_limit = 3;
         using_key(spec)
     };
-    let mut test = Test::with_key();
-    test.finish(version("v1"));
-    test.finish(version("v2"));
-    test.set_key(2);
-    test.run(5);
-    test.roll_back();
-    test.set_key(3);
-    test.run(5);
-    assert_eq!(test.runs, ["v1", "v2", "v2"]);
+    for (keeps_results, runs) in [(true, &["v1", "v2"][..]), (false, &["v1", "v2", "v2"])] {
+        let mut test = Test::with_key();
+        test.finish(version("v1"));
+        test.finish(version("v2"));
+        test.rotate_key(2, keeps_results);
+        test.run(5);
+        test.roll_back();
+        test.rotate_key(3, keeps_results);
+        test.run(5);
+        assert_eq!(test.runs, runs);
+    }
 }
 
 #[test]

@@ -316,6 +316,13 @@ impl<'a> PlanDraft<'a> {
             self.explain(waiting, &text);
             return false;
         }
+        if let Some(writer) =
+            run.and_then(|run| disruption::LostWriter::of(state, run, waiting.slot, self.now))
+        {
+            self.explain(waiting, &writer.describe());
+            writer.until.into_iter().for_each(|until| self.wake(until));
+            return false;
+        }
         // After a scale-down, the predecessor of the only replica can have any number.
         let others = run.filter(|run| {
             let spec = &run.spec;

@@ -19,7 +19,7 @@ use skein_master_state::{
 };
 
 use crate::{
-    disruption::Purpose,
+    disruption::{Purpose, delays_drain},
     mirrors::condition,
     volume_tasks::{ReplicaKey, VolumePlanner, operations::StepStart},
 };
@@ -117,6 +117,9 @@ impl VolumePlanner {
                 mirror.describe(),
                 condition::handover(state, mirror)
             ));
+        }
+        if let Some(wait) = state.instances_on(node.id).find_map(|one| delays_drain(state, one, self.now)) {
+            return Some(wait);
         }
         let left = state.instances_on(node.id).filter(|one| one.occupies().is_some());
         let names: Vec<_> = left.map(|one| state.instance_name(one)).collect();

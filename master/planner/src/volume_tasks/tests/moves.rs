@@ -107,14 +107,16 @@ fn a_paused_source_is_paused_again_after_a_restart_of_the_move() {
 
 #[test]
 fn a_move_waits_for_a_one_shot_service_but_not_for_a_server() {
-    for (condition, has_port, waits) in [
-        (RestartCondition::None, false, true),
-        (RestartCondition::None, true, false),
-        (RestartCondition::OnFailure, false, false),
+    for (condition, only_servers, has_port, waits) in [
+        (RestartCondition::None, false, false, true),
+        (RestartCondition::None, false, true, false),
+        (RestartCondition::OnFailure, false, false, false),
+        (RestartCondition::OnFailure, true, false, true),
+        (RestartCondition::OnFailure, true, true, false),
     ] {
         let (mut leader, _, from) = Leader::with_database();
         let mut spec = with_volumes("migrate", &["data"]);
-        spec.restart.condition = condition;
+        (spec.restart.condition, spec.restart.only_servers) = (condition, only_servers);
         if has_port {
             spec = crate::testing::publishing(spec, 80, PortPublishing::Ingress { port: Some(8080) });
         }

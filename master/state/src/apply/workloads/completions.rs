@@ -37,7 +37,7 @@ pub(in crate::apply) fn record(step: &mut ApplyContext<'_>, instance: &Instance)
     };
     if service.lifecycle.has_finished(instance.slot)
         || is_surplus(&service.spec, instance.slot)
-        || !state.spec_of(instance).is_some_and(|spec| keeps_results(spec, &service.spec))
+        || !state.spec_of(instance).is_some_and(|spec| keeps_results(state, spec, &service.spec))
         || state.instances_in(service.id, instance.slot).any(|other| other.is_live())
     {
         return;
@@ -73,7 +73,9 @@ pub(in crate::apply) fn inherited(
 ) -> Lifecycle {
     let mut lifecycle = before.map(|service| service.lifecycle.clone()).unwrap_or_default();
     lifecycle.has_served &= before.is_some_and(|old| old.spec.container.has_command_of(&spec.container));
-    if lifecycle.finished().next().is_some() && !before.is_some_and(|old| keeps_results(&old.spec, spec)) {
+    if lifecycle.finished().next().is_some()
+        && !before.is_some_and(|old| keeps_results(state, &old.spec, spec))
+    {
         lifecycle.forget_results(|_| true);
     }
     if is_rollback && !spec.mode.is_job() && state.had_completed(spec) {

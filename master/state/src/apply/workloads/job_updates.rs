@@ -54,7 +54,7 @@ pub(in crate::apply) fn kept_result(
         !run.done.is_empty() || state.instances_of(job.id).any(|one| one.generation == run.generation);
     let may_repeat = has_run && job.spec.job.backoff_limit > 0;
     let next = if may_repeat { spec.clone() } else { without_rotations(state, &job.spec, spec) };
-    keeps_results(&job.spec, &without_tuning(&job.spec, next)).then(|| run.clone())
+    keeps_results(state, &job.spec, &without_tuning(&job.spec, next)).then(|| run.clone())
 }
 
 /// Whether a job that has failed gets a new generation although its container stays the same: a user raises one of its

@@ -130,6 +130,7 @@ impl Cluster {
             fingerprint: Digest([bits.to_le_bytes()[0]; 32]),
             create_only: false,
             defer_rollout: false,
+            keeps_results: false,
             cluster_key: None,
         })
     }
