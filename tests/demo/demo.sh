@@ -316,11 +316,9 @@ follow_the_load() {
     skein pool rm burst >/dev/null
 }
 
-has_backup_since() {
-    json volume backups skeindemo_db.1 | jq -e --arg since "$1" 'any(.createdAt > $since)' >/dev/null || { sleep 0.5 && false; }
-}
+has_backup() { json volume backups skeindemo_db.1 | jq -e 'any(.sizeBytes | . != null and . != "0")' >/dev/null || { sleep 0.5 && false; }; }
 is_down() { [ "$(json node inspect "$1" | jq -r .liveness)" = LIVENESS_DOWN ] || { sleep 0.2 && false; }; }
-has_note() { skein exec skeindemo_db.1 -- /skein-sample cat /data/note 2>/dev/null | cmp -s - "$home/note"; }
+has_note() { [ "$(skein exec skeindemo_db.1 -- /skein-sample cat /data/note 2>/dev/null)" = "$spare" ]; }
 
 # All agents share one Docker daemon, so the node's containers and volume are deleted as its disk would be.
 destroy_spare_node() {
@@ -334,7 +332,7 @@ destroy_spare_node() {
 
 restore_lost_data() {
     step "Lose a node with its data, without having configured any backups"
-    local name written
+    local name
     if [ "$(id -u)" != 0 ]; then
         echo "   Skipped: only root can read Docker's volumes, so this cluster takes no backups."
         return
@@ -342,13 +340,10 @@ restore_lost_data() {
     start_agent "$spare"
     within 20 nodes_ready 4 || stop_with "the node $spare has not joined"
     for name in "${agents[@]}"; do skein node pause "$name" >/dev/null 2>&1; done
+    begin
     run skein stack deploy -c tests/demo/data.yaml skeindemo
     for name in "${agents[@]}"; do skein node activate "$name" >/dev/null 2>&1; done
-    echo "order $RANDOM" >"$home/note"
-    run skein cp .demo/note skeindemo_db.1:/data/note
-    begin
-    written="$(date --utc +%FT%T.%3NZ)"
-    verify "the volume on $spare is backed up TIME after its first write" within 90 has_backup_since "$written"
+    verify "a new service's volume on $spare has a backup after TIME" within 60 has_backup
     destroy_spare_node
     within 60 is_down "$spare" || stop_with "the node $spare is not marked as down"
     begin

@@ -1,8 +1,8 @@
 //! Small tools for `skein exec`, because an image built from scratch contains no others.
 //!
 //! `cat [FILE]`, `exit CODE`, `say OUT ERR`, `show NAME` (a variable, or `pwd`, `uid`), `size` (of the terminal, and
-//! again after every change), `sleep`, and the client commands (`client`) `get URL`, `resolve NAME [a|srv]`, `ask
-//! HOST:PORT TEXT`.
+//! again after every change), `sleep`, `keep FILE NAME` (writes a variable to a file unless it exists, then sleeps), and
+//! the client commands (`client`) `get URL`, `resolve NAME [a|srv]`, `ask HOST:PORT TEXT`.
 
 use std::{
     env, fs,
@@ -37,6 +37,11 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
                 Ok(code) => return Some(code),
                 Err(error) => Err(error),
             }
+        }
+        ["keep", file, name] => {
+            // The reader of the file notices a failure.
+            let _ = fs::File::create_new(file).and_then(|mut file| file.write_all(show(name).as_bytes()));
+            return run(&["sleep".to_owned()]);
         }
         ["sleep"] => loop {
             std::thread::park();
