@@ -42,7 +42,7 @@ async fn failover_keeps_acknowledged_writes_and_running_containers() -> Result<(
         .create_service(CreateServiceRequest {
             spec: Some(service("last").replicas(0).into()),
             request_id: "the-last-words".to_owned(),
-            validate_only: false,
+            ..Default::default()
         })
         .await?
         .into_inner()
@@ -55,7 +55,7 @@ async fn failover_keeps_acknowledged_writes_and_running_containers() -> Result<(
     let repeat = |replicas| CreateServiceRequest {
         spec: Some(service("last").replicas(replicas).into()),
         request_id: "the-last-words".to_owned(),
-        validate_only: false,
+        ..Default::default()
     };
     let again = cluster
         .client

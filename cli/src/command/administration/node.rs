@@ -372,7 +372,8 @@ async fn warn_of_data_left_behind(app: &App, node: &str, is_released: bool) {
     let Node { data: mut all, local_volumes, .. } = app.api.node(node).await.unwrap_or_default();
     all.retain(|data| !local_volumes.iter().any(|one| one.name == data.source && !one.handover.is_empty()));
     all.retain(|data| {
-        data.need() == DataNeed::InUse && !matches!(data.kind(), DataKind::Image | DataKind::Backups)
+        data.need() == DataNeed::InUse
+            && !matches!(data.kind(), DataKind::PushedImage | DataKind::BackupRepository)
     });
     for replica in BTreeSet::from_iter(all.iter().map(|data| &data.owner)) {
         let own = || all.iter().filter(|data| data.owner == *replica);

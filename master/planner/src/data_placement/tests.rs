@@ -23,7 +23,7 @@ use skein_master_state::{
 use super::*;
 use crate::{
     data_warnings::{data_warnings, split_volumes},
-    testing::{Cluster, Planning as _, publishing, replicated, reserving},
+    testing::{Cluster, Planning as _, publishing, replicated, reserving, with_image},
 };
 
 const FIRST: Slot = Slot::Number(1);

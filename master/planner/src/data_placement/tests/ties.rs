@@ -4,7 +4,6 @@ use skein_common::service::UpdateOrder;
 use skein_master_state::storage::data_locations::DataCommand;
 
 use super::*;
-use crate::testing::with_image;
 
 /// Each kind of unnamed data in each dialect, with one and with two replicas.
 fn with_unnamed_data() -> impl Iterator<Item = (Cluster, ServiceId, NodeId)> {

@@ -15,7 +15,7 @@ use skein_common::{
     service::{ContainerSpec, ServiceSpec},
 };
 use skein_master_planner::node_pools::{Machine, MachineState, ProviderListing, log_keepers};
-use skein_master_state::{ClusterState, CommandKind, command::PoolControl};
+use skein_master_state::{ClusterState, command::PoolControl};
 
 use super::node::SimNode;
 use crate::{
