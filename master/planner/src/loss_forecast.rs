@@ -29,7 +29,7 @@ use skein_master_state::{
 
 use crate::{
     data_placement::{PlannedNodes, Replica},
-    disruption::waiting_replacement,
+    disruption::{LostWriter, waiting_replacement},
     node_loss::lost_replicas,
     orchestrator::dry_run::DryRun,
     volume_backups::protection::{BackupGap, backup_copies, protection_on, replica_named},
@@ -79,6 +79,8 @@ pub enum WaitCause {
     Home(String),
     /// It must not run twice, and the node may only be unreachable.
     RunsOnce,
+    /// It is the only writer of files on shared storage, which the node may still reach.
+    SharedStorage,
     /// No other node stores its pushed image.
     Image,
     /// The scheduler's explanation.
@@ -340,6 +342,9 @@ fn wait_cause(run: &DryRun, before: &Instance) -> WaitCause {
     }
     if state.instance(before.id).is_some_and(|lost| waiting_replacement(state, lost).is_some()) {
         return WaitCause::RunsOnce;
+    }
+    if LostWriter::of(state, service, before.slot, run.now()).is_some() {
+        return WaitCause::SharedStorage;
     }
     let pending = state.instances_in(before.service, before.slot).find(|one| one.is_live());
     WaitCause::NoNode(pending.map(|one| one.explanation.clone()).unwrap_or_default())

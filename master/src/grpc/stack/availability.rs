@@ -247,6 +247,10 @@ fn describe_wait(state: &ClusterState, cause: &WaitCause, node: &str) -> (String
         WaitCause::RunsOnce => {
             ("it must not run twice".to_owned(), "if it may, give it restart: unless-stopped".to_owned())
         }
+        WaitCause::SharedStorage => (
+            format!("{node} may still write to its shared storage"),
+            "if two writers do no harm, set x-skein.data.failover_after".to_owned(),
+        ),
         WaitCause::Image => (
             format!("only {node} stores its image"),
             "add a node that no pool deletes, or use a registry".to_owned(),
