@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
+use bollard::models::{ContainerInspectResponse, HealthStatusEnum};
 use parking_lot::Mutex;
+use skein_common::Timestamp;
 use tokio::time;
 
 use super::{
@@ -56,6 +58,42 @@ impl FrozenContainers {
     }
 }
 
+/// The containers that were healthy before a freeze, and when each was thawed. The engine keeps running their health
+/// checks, so a long freeze would otherwise get them restarted.
+#[derive(Debug, Clone, Default)]
+pub(super) struct InterruptedChecks(Arc<Mutex<BTreeMap<String, Option<Timestamp>>>>);
+
+impl InterruptedChecks {
+    pub(super) fn begin(&self, id: &str, container: &ContainerInspectResponse) {
+        let status = container.state.as_ref().and_then(|state| state.health.as_ref()?.status);
+        if status == Some(HealthStatusEnum::HEALTHY) {
+            self.0.lock().insert(id.to_owned(), None);
+        }
+    }
+
+    pub(super) fn end(&self, id: &str, now: Timestamp) {
+        if let Some(thawed) = self.0.lock().get_mut(id) {
+            thawed.get_or_insert(now);
+        }
+    }
+
+    pub(super) fn forget(&self, id: &str) {
+        self.0.lock().remove(id);
+    }
+
+    /// Keeps the container healthy until a check that has started after the thaw reports otherwise.
+    pub(super) fn excuse(&self, id: &str, container: &mut ContainerInspectResponse) {
+        let Some(health) = container.state.as_mut().and_then(|state| state.health.as_mut()) else { return };
+        let last = health.log.iter().flatten().last();
+        let started = last.and_then(|check| Timestamp::parse_rfc3339(check.start.as_deref()?));
+        let is_interrupted =
+            self.0.lock().get(id).is_some_and(|thawed| thawed.is_none() || started <= *thawed);
+        if is_interrupted && health.status == Some(HealthStatusEnum::UNHEALTHY) {
+            health.status = Some(HealthStatusEnum::HEALTHY);
+        }
+    }
+}
+
 /// The file and the text with which another process can thaw the container.
 pub(crate) fn thaw_request(container: &str) -> Option<(PathBuf, String)> {
     Some(Freezer::of(container).ok()?.request(false))
@@ -66,5 +104,40 @@ pub(crate) fn thaw(container: &str) {
         && error.kind() != io::ErrorKind::NotFound
     {
         tracing::error!(container, %error, "this container remains frozen; restart it");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::{ContainerState, Health, HealthcheckResult};
+
+    use super::*;
+
+    #[test]
+    fn only_checks_that_a_freeze_has_interrupted_are_excused() {
+        use HealthStatusEnum::{HEALTHY, UNHEALTHY};
+        let at = |seconds: u64| Timestamp::from_unix_ms(1_700_000_000_000 + seconds * 1_000);
+        let container = |status, started| {
+            let check = HealthcheckResult { start: Some(at(started).to_string()), ..Default::default() };
+            let health = Some(Health { status: Some(status), log: Some(vec![check]), ..Default::default() });
+            ContainerInspectResponse {
+                state: Some(ContainerState { health, ..Default::default() }),
+                ..Default::default()
+            }
+        };
+        for (before, is_thawed, started, expected) in [
+            (HEALTHY, false, 30, HEALTHY),
+            (HEALTHY, true, 55, HEALTHY),
+            (HEALTHY, true, 65, UNHEALTHY),
+            (UNHEALTHY, false, 30, UNHEALTHY),
+        ] {
+            let (checks, mut seen) = (InterruptedChecks::default(), container(UNHEALTHY, started));
+            checks.begin("a", &container(before, 0));
+            if is_thawed {
+                checks.end("a", at(60));
+            }
+            checks.excuse("a", &mut seen);
+            assert_eq!(seen, container(expected, started));
+        }
     }
 }

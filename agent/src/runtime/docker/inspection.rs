@@ -84,8 +84,10 @@ impl DockerRuntime {
             self.runs.forget(id).await;
             self.volume_watch.iter().for_each(|watch| watch.forget(id));
             self.sidecars.record(id, None);
+            self.paused.checks.forget(id);
             return Ok(None);
         };
+        self.paused.checks.excuse(id, &mut container);
         let history = self.runs.history(container.id.as_deref().unwrap_or(id));
         history.relabel(container.config.as_mut().and_then(|config| config.labels.as_mut()));
         let started_at = view::started_at(&container).unwrap_or_default();

@@ -19,7 +19,7 @@ use super::{
     super::RuntimeError,
     call_error::CallError,
     connection::EngineConnection,
-    freezer::FrozenContainers,
+    freezer::{FrozenContainers, InterruptedChecks},
     starting_execs::{has_starting_exec, wait_for_starting_execs},
     usage::cgroup::Freezer,
 };
@@ -38,6 +38,7 @@ pub(super) struct PausedContainerIds {
     /// `false` = a user has paused it first, so the backup must not resume it.
     ids: Arc<Mutex<BTreeMap<String, bool>>>,
     pub(super) frozen: FrozenContainers,
+    pub(super) checks: InterruptedChecks,
 }
 
 impl PausedContainerIds {

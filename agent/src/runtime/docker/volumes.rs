@@ -192,11 +192,15 @@ impl VolumeRuntime for DockerRuntime {
     }
 
     async fn freeze(&self, container: &str) -> Result<(), RuntimeError> {
+        if let Some(found) = self.inspect_raw(container).await? {
+            self.paused.checks.begin(container, &found);
+        }
         self.paused.frozen.freeze(&self.connection, container).await
     }
 
     fn thaw(&self, container: &str) {
         self.paused.frozen.thaw(container);
+        self.paused.checks.end(container, skein_os::clock::now());
     }
 
     fn is_paused(&self, container: &str) -> bool {
