@@ -316,7 +316,7 @@ follow_the_load() {
     skein pool rm burst >/dev/null
 }
 
-has_backup() { json volume backups skeindemo_db.1 | jq -e 'any(.sizeBytes | . != null and . != "0")' >/dev/null || { sleep 0.5 && false; }; }
+has_backup() { json volume ls | jq -e 'any(.name == "skeindemo_notes" and .lastBackupAt != null)' >/dev/null || { sleep 0.5 && false; }; }
 is_down() { [ "$(json node inspect "$1" | jq -r .liveness)" = LIVENESS_DOWN ] || { sleep 0.2 && false; }; }
 has_note() { [ "$(skein exec skeindemo_db.1 -- /skein-sample cat /data/note 2>/dev/null)" = "$spare" ]; }
 

@@ -24,7 +24,7 @@ pub fn runner() -> Runner {
 impl Controller for DefaultBackups {
     fn pass(&mut self, Pass { state, inputs, .. }: Pass<'_>) -> Output {
         if lacks_settings(state) && inputs.can_back_up() {
-            // Without a pause, the settings change before the deployment returns, and not during a script's next update.
+            // Without a pause, the settings change before a deployment returns, and not during the next command.
             Output::new(activation(state), PERIOD)
         } else {
             Output { pause: PERIOD, ..Output::new(None, PERIOD) }
