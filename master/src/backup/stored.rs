@@ -29,9 +29,9 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Whether this is an earlier scheduled backup of the cluster that would write `current` now. A rehearsed rebuild has
-    /// the original's ID, but neither may prune the other's backups. A backup from the future was taken while a clock
-    /// was wrong, so it neither is the latest nor displaces others.
+    /// Whether this is an earlier scheduled backup of the cluster that would write `current` now. A rehearsed rebuild
+    /// has the original's ID, but neither may prune the other's backups. A backup from the future was taken while a
+    /// clock was wrong, so it neither is the latest nor displaces others.
     pub(super) fn counts_for(&self, current: &Header) -> bool {
         let Header { scheduled, cluster, term, created_at, .. } = self.header;
         scheduled
