@@ -98,11 +98,11 @@ impl Storage {
     #[must_use]
     pub const fn is_saved(self) -> bool {
         match self {
-            NamedVolume | WritableCopy | HomeData | HostData => true,
+            NamedVolume | AnonymousVolume | WritableCopy | HomeData | HostData => true,
             // It has content only while a container uses it.
             DeviceVolume => false,
-            AnonymousVolume | NetworkVolume | HomeView | Snapshot | ReadOnlyCopy | LooseFile | HostView
-            | SystemPath | Memory | Unprotected => false,
+            NetworkVolume | HomeView | Snapshot | ReadOnlyCopy | LooseFile | HostView | SystemPath
+            | Memory | Unprotected => false,
         }
     }
 

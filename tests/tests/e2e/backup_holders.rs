@@ -64,7 +64,8 @@ async fn backup_fails(cluster: &Deployment, cause: &str) -> Result<()> {
 }
 
 async fn restores(cluster: &Deployment) -> Result<String> {
-    cluster.skein(&["volume", "restore", "shop_db.1"]).await?;
+    // The repository is often full or lacks a holder, so it cannot take the current data.
+    cluster.skein(&["volume", "restore", "shop_db.1", "--overwrite"]).await?;
     inside(cluster, "cmp /data/saved /data/restored && rm /data/restored").await
 }
 

@@ -56,6 +56,7 @@ fn compose() -> Result<String> {
     x-skein:
       {readiness}
       backup:
+        schedule: 'off'
         {dump}
         {load}
 volumes:
@@ -94,6 +95,8 @@ async fn delete_and_restore(cluster: &Deployment, database: &mut PostgresConnect
     cluster.skein(&["volume", "restore", "shop_db.1"]).await?;
     let rows = database.ask("SELECT count(*) FROM orders").await?;
     ensure!(rows == "10", "{rows} of 10 rows are back");
+    let overwritten = cluster.skein(&["volume", "backups", "shop_db.before-restore.1", "-q"]).await?;
+    ensure!(overwritten.lines().count() == 1, "{overwritten}");
     Ok(())
 }
 

@@ -179,8 +179,8 @@ impl RestoreRequest<'_> {
     }
 }
 
-/// A host path or anonymous volume that the service no longer has as data, such as one that is now marked as shared, must
-/// not keep the rest of the backup from being restored.
+/// A host path or anonymous volume that the service no longer has as data, such as one that is now marked as shared,
+/// must not keep the rest of the backup from being restored.
 fn without_dropped_paths(state: &ClusterState, replica: &Replica, backup: &Snapshot) -> Snapshot {
     let mut own = state.volumes().volume_names(&replica.service, replica.slot);
     own.extend(state.volumes().host_paths(&replica.service).into_iter().map(|path| path.name));

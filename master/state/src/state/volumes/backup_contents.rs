@@ -127,7 +127,7 @@ impl<'a> VolumeIndex<'a> {
         anonymous.into_iter().map(|one| (anonymous_name(service, slot, &one.target), one)).collect()
     }
 
-    /// The anonymous volumes that the replica's next backup contains. One inside a listed volume looks like a part of it.
+    /// The anonymous volumes in the replica's next backup. One inside a listed volume looks like a part of that.
     #[must_use]
     pub fn saved_anonymous_volumes(self, service: &Service, slot: Slot) -> BTreeMap<String, &'a DataRecord> {
         let (spec, mut found) = (&service.spec, self.anonymous_volumes(service, slot));

@@ -1,4 +1,4 @@
-//! The backup policy of a service: the cluster's, with the fields that its spec overrides, and the replicas that it covers.
+//! A service's backup policy, which is the cluster's with the spec's overrides, and the replicas that it covers.
 //!
 //! Invariant: the cluster's policy is never part of a spec, so a change of it replaces no container.
 

@@ -9,10 +9,7 @@
 use std::collections::BTreeSet;
 
 use skein_common::{
-    InstanceId, NodeId, ServiceId,
-    instance::Slot,
-    placeholder::PlaceholderValues,
-    service::{BackupMethod, Mount},
+    InstanceId, NodeId, ServiceId, instance::Slot, placeholder::PlaceholderValues, service::Mount,
 };
 
 use super::VolumeIndex;
@@ -80,14 +77,8 @@ impl<'a> VolumeIndex<'a> {
     /// output of a command.
     #[must_use]
     pub fn saved_volumes(self, service: &Service, slot: Slot, node: NodeId) -> Vec<String> {
-        let policy = service.spec.backup.as_deref();
-        if policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. })) {
-            return Vec::new();
-        }
-        let named = policy.map(|policy| policy.volumes.as_slice()).unwrap_or_default();
-        self.local_volumes(service, slot, node, |mount| {
-            mount.storage().is_saved() && (named.is_empty() || named.contains(&mount.source))
-        })
+        let is_saved = |mount: &Mount| service.spec.saved_volumes().any(|one| one.source == mount.source);
+        self.local_volumes(service, slot, node, is_saved)
     }
 
     /// The nodes with a stale copy of the slot's volumes. On the primary of a mirror, that hides such a copy.

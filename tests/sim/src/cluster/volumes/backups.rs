@@ -15,6 +15,7 @@ use skein_master_planner::volume_tasks::{
 };
 use skein_master_state::{
     CommandKind,
+    state::volumes::anonymous_target,
     storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
 
@@ -320,12 +321,17 @@ impl SimCluster {
                         format!("{writer} uses {volume} during its restore"),
                     );
                 }
-                let data_node = self.raft.state.volumes().data_node(restore.service, restore.slot);
+                let data_node = self.raft.state.volumes().content_node(restore.service, restore.slot);
                 let from = self.nodes.iter().position(|node| Some(node.id) == data_node);
                 from.into_iter().for_each(|from| _ = self.nodes[from].stale.insert(volume.clone()));
                 self.nodes[node].stale.remove(volume);
                 self.bindings.record_restore(from, node, volume);
                 self.data.record_restore(from, node, volume, &rows);
+                if let (Some(_), Slot::Number(slot)) =
+                    (anonymous_target(source.volumes.first()?), restore.slot)
+                {
+                    self.data.record_image_restore((restore.service, slot), node, volume, &rows);
+                }
                 self.nodes[node].engine.disk.insert(volume.clone(), rows);
             }
             _ => {}
@@ -338,7 +344,7 @@ impl SimCluster {
         let VolumeWork::Restore(restore) = &task.work else { return None };
         let volume = self.directory_of(restore.service, restore.volumes.first()?)?;
         let position = |id| self.nodes.iter().position(|node| node.id == id);
-        let original = position(self.raft.state.volumes().data_node(restore.service, restore.slot)?)?;
+        let original = position(self.raft.state.volumes().content_node(restore.service, restore.slot)?)?;
         let copy = position(task.node).filter(|copy| *copy != original)?;
         if self.nodes[original].stale.remove(&volume) {
             self.bindings.record_move(copy, original, &volume);

@@ -65,6 +65,21 @@ impl DataLedger {
         self.rewound.insert((node, volume.to_owned()), (Excuse::Requested, BTreeSet::new()));
     }
 
+    /// The rows of an image's volume belong to its replica, whatever the restored volume is called.
+    pub fn record_image_restore(
+        &mut self,
+        (service, slot): (ServiceId, u32),
+        node: usize,
+        volume: &str,
+        rows: &Rows,
+    ) {
+        let key = (service.to_string(), slot);
+        if let Some((mut written, row)) = self.latest.remove(&key).zip(rows.last()) {
+            volume.clone_into(&mut written.directory.name);
+            self.latest.insert(key, WrittenRow { row: *row, node, given_up: None, ..written });
+        }
+    }
+
     /// Every row must be found on the other node.
     pub fn record_move(&mut self, from: usize, to: usize, volume: &str) {
         let moved = self.latest.values_mut().filter(|one| one.node == from && one.directory.name == volume);

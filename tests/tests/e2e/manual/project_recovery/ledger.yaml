@@ -11,6 +11,7 @@ services:
     deploy: { mode: global }
     x-skein:
       backup:
+        schedule: 'off'
         dump: pg_dump -U postgres --clean --if-exists ledger
         load: psql -U postgres -1 -v ON_ERROR_STOP=1 -f - ledger
 volumes:

@@ -11,6 +11,7 @@ services:
     healthcheck: { test: [CMD, pg_isready, -h, 127.0.0.1], interval: 2s, start_period: 2m }
     x-skein:
       backup:
+        schedule: 'off'
         dump: pg_dump -U postgres --clean --if-exists shop
         # The pause gives the worker time to find the empty database.
         load: psql -U postgres -1 -v ON_ERROR_STOP=1 -c 'SELECT pg_sleep(5)' -f - shop
@@ -24,7 +25,7 @@ services:
     volumes:
       - ./uploads:/uploads
       - ./banner.txt:/etc/banner.txt:ro
-    x-skein: { backup: {} }
+    x-skein: { backup: { schedule: 'off' } }
   # Declares neither a dependency nor a volume, so nothing delays its start.
   worker:
     build: app
