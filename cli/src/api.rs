@@ -133,7 +133,7 @@ impl ApiClient {
             service: service.to_owned(),
             spec: Some(spec),
             etag: etag.to_owned(),
-            accept_storage_change: accept_storage_change
+            accept_storage_change
         });
         call!(self, RetrySafety::Write, services.update_service(request), service)
     }
@@ -144,18 +144,20 @@ impl ApiClient {
         service: &str,
         control: v1::RolloutControl,
         to: u64,
+        accept_storage_change: bool,
     ) -> Result<Service, Failure> {
         let request = write_request!(ControlRolloutRequest {
             service: service.to_owned(),
             control: control.into(),
-            to_generation: to
+            to_generation: to,
+            accept_storage_change
         });
         call!(self, RetrySafety::Write, services.control_rollout(request), service)
     }
 
     /// Starts a run of a job now, and returns the run.
-    pub async fn run_job(&self, service: &str) -> Result<Service, Failure> {
-        let request = write_request!(RunJobRequest { service: service.to_owned() });
+    pub async fn run_job(&self, service: &str, accept_storage_change: bool) -> Result<Service, Failure> {
+        let request = write_request!(RunJobRequest { service: service.to_owned(), accept_storage_change });
         call!(self, RetrySafety::Write, services.run_job(request), run)
     }
 
@@ -212,9 +214,17 @@ impl ApiClient {
         pages!(self, services.list_services(request), services)
     }
 
-    pub async fn scale(&self, service: &str, replicas: u32) -> Result<Service, Failure> {
-        let request =
-            write_request!(ScaleServiceRequest { service: service.to_owned(), replicas: Some(replicas) });
+    pub async fn scale(
+        &self,
+        service: &str,
+        replicas: u32,
+        accept_storage_change: bool,
+    ) -> Result<Service, Failure> {
+        let request = write_request!(ScaleServiceRequest {
+            service: service.to_owned(),
+            replicas: Some(replicas),
+            accept_storage_change
+        });
         call!(self, RetrySafety::Write, services.scale_service(request), service)
     }
 

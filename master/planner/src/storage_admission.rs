@@ -51,6 +51,14 @@ pub struct StorageIntent {
     pub single_files: Vec<String>,
 }
 
+impl StorageIntent {
+    /// For a request that states nothing else.
+    #[must_use]
+    pub fn accepting(accepts_change: bool) -> Self {
+        Self { accepts_change, ..Self::default() }
+    }
+}
+
 /// What one node has of a volume or host path.
 #[derive(Debug, Clone, Default)]
 pub struct StorageReport {

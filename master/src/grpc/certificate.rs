@@ -37,9 +37,7 @@ impl Api {
             self.store.linearize().await?;
             self.check_certificates(&kind)?;
         }
-        let intent =
-            StorageIntent { accepts_change: write.accepts_storage_change, ..StorageIntent::default() };
-        self.run_with_storage(write, kind, intent).await
+        self.run_with_storage(write, kind, StorageIntent::accepting(write.accepts_storage_change)).await
     }
 
     /// Reveals nothing about a secret to a caller whose write is about to be denied.

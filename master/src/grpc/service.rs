@@ -163,6 +163,7 @@ impl ServiceService for Api {
         &self,
         request: Request<v1::ScaleServiceRequest>,
     ) -> RpcResult<v1::ScaleServiceResponse> {
+        let intent = StorageIntent::accepting(request.get_ref().accept_storage_change);
         let (reference, replicas, expected, write) =
             decode::scale_service(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
@@ -170,7 +171,7 @@ impl ServiceService for Api {
             .run_with_storage(
                 &write,
                 CommandKind::ScaleService { id, expected, replicas, stops: true },
-                StorageIntent::default(),
+                intent,
             )
             .await?;
         Ok(Response::new(v1::ScaleServiceResponse { service: Some(shown(&written)?) }))
@@ -180,26 +181,23 @@ impl ServiceService for Api {
         &self,
         request: Request<v1::ControlRolloutRequest>,
     ) -> RpcResult<v1::ControlRolloutResponse> {
+        let intent = StorageIntent::accepting(request.get_ref().accept_storage_change);
         let (reference, control, expected, write) =
             decode::control_rollout(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let written = self
-            .run_with_storage(
-                &write,
-                CommandKind::ControlRollout { id, expected, control },
-                StorageIntent::default(),
-            )
+            .run_with_storage(&write, CommandKind::ControlRollout { id, expected, control }, intent)
             .await?;
         Ok(Response::new(v1::ControlRolloutResponse { service: Some(shown(&written)?) }))
     }
 
     async fn run_job(&self, request: Request<v1::RunJobRequest>) -> RpcResult<v1::RunJobResponse> {
+        let intent = StorageIntent::accepting(request.get_ref().accept_storage_change);
         let (reference, expected, write) = decode::run_job(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let run = ServiceId::from_random(rand::random());
-        let written = self
-            .run_with_storage(&write, CommandKind::RunJob { id, expected, run }, StorageIntent::default())
-            .await?;
+        let written =
+            self.run_with_storage(&write, CommandKind::RunJob { id, expected, run }, intent).await?;
         let mut run = shown(&written)?;
         if write.validate_only && !run.owner_id.is_empty() {
             run.id.clear();

@@ -83,7 +83,7 @@ impl StackService for Api {
             let mut deploy =
                 rollback::command(&state, &stack, to, rand::random()).map_err(CallError::from)?;
             deploy.info.message = message;
-            let intent = StorageIntent { accepts_change: accept_storage_change, ..StorageIntent::default() };
+            let intent = StorageIntent::accepting(accept_storage_change);
             let kind = CommandKind::DeployStack(Arc::new(deploy));
             self.check_certificates(&kind)?;
             self.run_with_storage(&write, kind, intent).await?

@@ -54,6 +54,9 @@ pub struct RunArgs {
     /// Name or ID of a job
     #[arg(value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
     pub job: String,
+    /// Let the service start without data that it has or might have
+    #[arg(long)]
+    pub accept_storage_change: bool,
     #[command(flatten)]
     pub wait: WaitArgs,
 }
@@ -127,7 +130,7 @@ async fn list(app: &App) -> Result<Vec<JobRow>, Failure> {
 }
 
 async fn run_now(app: &App, args: &RunArgs) -> Result<(), Failure> {
-    let run = app.api.run_job(&args.job).await?;
+    let run = app.api.run_job(&args.job, args.accept_storage_change).await?;
     app.print_done(&run, &format!("{} started", name(&run)))?;
     progress::wait(app, vec![WaitGoal::running(&run)], &args.wait).await
 }

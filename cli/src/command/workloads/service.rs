@@ -111,6 +111,10 @@ pub struct ScaleArgs {
         add = ArgValueCompleter::new(completion::services_to_scale)
     )]
     pub services: Vec<(String, u32)>,
+    /// Let the service start without data that it has or might have
+    #[arg(long)]
+    pub accept_storage_change: bool,
+
     #[command(flatten)]
     pub wait: WaitArgs,
 }
@@ -222,7 +226,7 @@ async fn scale(app: &App, args: &ScaleArgs) -> Result<(), Failure> {
     let scaled = each(app, &names, |wanted| async move {
         let replicas =
             args.services.iter().find(|(name, _)| *name == wanted).map_or(1, |(_, replicas)| *replicas);
-        let service = app.api.scale(&wanted, replicas).await?;
+        let service = app.api.scale(&wanted, replicas, args.accept_storage_change).await?;
         app.print_done(&service, &format!("{} scaled to {replicas}", name(&service)))?;
         if let Some(tie) = crate::images::spec_of(&service).as_ref().and_then(crate::transfer::tie_notice)
             && replicas > 1

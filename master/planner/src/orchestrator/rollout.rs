@@ -141,11 +141,21 @@ fn replace<'a>(
                 && most > 0
                 && draft.state.container_donor(service.id, candidate.slot, service.generation).is_some()
         };
+        // No file of a stack says that its image's volume can have two writers.
+        let has_sole_writer = || {
+            let latest = draft.state.volumes().latest_data(service, service.generation, candidate.slot);
+            most > 0 && latest.is_some_and(|data| data.lasting)
+        };
         let overlaps = || {
             policy.order == UpdateOrder::Automatic
                 && slots.hold(candidate.slot).instance().is_some_and(|old| can_overlap(draft, service, &old))
         };
-        if (start_first || is_move || overlaps()) && candidate.ready && !follows_data && !is_restart() {
+        if (start_first || is_move || overlaps())
+            && candidate.ready
+            && !follows_data
+            && !is_restart()
+            && !has_sole_writer()
+        {
             moving += 1;
             slots.start_successor(draft, candidate.slot, &candidate.reason);
         } else if !candidate.ready {

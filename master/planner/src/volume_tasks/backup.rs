@@ -191,11 +191,22 @@ impl VolumePlanner {
         let omission = known.failure.filter(|_| omits_host_paths).map(|failure| {
             format!("{HOST_PATHS_OMITTED}{}", failure.reason.trim_start_matches(HOST_PATHS_OMITTED))
         });
+        let omission = omission.or_else(|| self.ignored_volume(task, replica, saved?));
         let Some(problem) = omission.as_deref().map(shortened) else {
             return self.enter(task, TaskStep::Succeeded, effects);
         };
         effects.push(change(replica, VolumeChange::BackupFailed { reason: problem.clone() }));
         self.enter(&VolumeTask { problem, ..task.clone() }, TaskStep::Failed, effects)
+    }
+
+    /// An agent before version 0.8 ignores the anonymous volumes of a request.
+    fn ignored_volume(&self, task: &VolumeTask, (id, slot): ReplicaKey, saved: &Snapshot) -> Option<String> {
+        let wanted = self.state.volumes().saved_anonymous_volumes(self.state.service(id)?, slot);
+        let (_, data) = wanted
+            .iter()
+            .find(|(name, one)| one.used_at < task.created_at && !saved.volumes.contains(name))?;
+        let node = self.state.node_name(task.node);
+        Some(format!("the backup lacks the anonymous volume at {}: upgrade the agent on {node}", data.target))
     }
 
     /// The other replicas that a backup with `stop` must stop, because they can write to the volumes that it saves.

@@ -6,6 +6,7 @@
 use skein_common::{NodeId, instance::Slot, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
+    state::volumes::anonymous_target,
     state::{
         Service,
         volumes::{HostPath, anonymous_name, anonymous_target},
@@ -364,11 +365,20 @@ impl VolumePlanner {
     fn release(&self, task: &VolumeTask, restore: &RestoreWork) -> Vec<VolumeEffect> {
         let is_dump = restore.backup.as_ref().is_some_and(|backup| backup.volumes.is_empty());
         let release = |replica @ (service, slot): ReplicaKey| {
-            let names = self
+            let volumes = self.state.volumes();
+            let mut names = self
                 .state
                 .service(service)
-                .map(|one| self.state.volumes().restore_contents(one, slot))
+                .map(|one| volumes.restore_contents(one, slot))
                 .unwrap_or_default();
+            // The records of anonymous volumes are deleted with their node.
+            let saved = volumes.backups_of(service, slot).saved.filter(|_| volumes.lacks_data(service, slot));
+            names.extend(
+                saved
+                    .into_iter()
+                    .flat_map(|last| last.volumes)
+                    .filter(|name| anonymous_target(name).is_some()),
+            );
             let is_elsewhere =
                 self.state.volumes().content_node(service, slot).is_some_and(|node| node != task.node);
             let is_at_risk = Some(replica) != task.work.replica()

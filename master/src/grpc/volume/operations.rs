@@ -69,6 +69,9 @@ impl OperationService for Api {
         let request = request.into_inner();
         // A move records by itself what it leaves behind.
         let releases = request.accept_storage_change && !request.move_data && !request.validate_only;
+        if releases {
+            self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;
+        }
         let operation = moves::drain_node(&leader.volumes, &state, request).await?;
         if releases && let OperationKind::DrainNode(node) = operation.kind {
             let services = state.volumes().all_data().filter(|(_, one)| one.node == node);

@@ -42,7 +42,6 @@ use skein_common::{NodeId, ServiceId, instance::Slot, service::Mount};
 
 pub use self::{
     backup_contents::{HostPath, anonymous_name, anonymous_target, is_derived_name, is_host_path_name},
-    backup_gaps::is_dispensable,
     identity::VolumeRecord,
     location::{DataLocation, LocationQuery, LocationReason},
     mirrors::reservation,

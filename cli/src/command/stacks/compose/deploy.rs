@@ -138,7 +138,7 @@ impl DeployArgs {
             let Some(count) = own.spec.replicas().filter(|_| !own.spec.has_active_policy()) else { continue };
             let service = app.api.service(&own.spec.name).await?;
             if !service.stopped && spec_of(&service).is_some_and(|spec| spec.replicas() != Some(count)) {
-                scaled.push(app.api.scale(&own.spec.name, count).await?);
+                scaled.push(app.api.scale(&own.spec.name, count, false).await?);
             }
         }
         Ok(scaled)

@@ -32,6 +32,10 @@ pub struct RollbackArgs {
     /// Generation to roll back to [default: the last one that was rolled out completely]
     #[arg(long, value_name = "GENERATION")]
     pub to: Option<u64>,
+    /// Let the service start without data that it has or might have
+    #[arg(long)]
+    pub accept_storage_change: bool,
+
     #[command(flatten)]
     pub wait: WaitArgs,
 }
@@ -81,8 +85,15 @@ pub struct HistoryArgs {
 /// # Errors
 /// When there is no generation to roll back to, or the rollback does not complete in time.
 pub async fn rollback(app: &App, args: &RollbackArgs) -> Result<(), Failure> {
-    let service =
-        app.api.control_rollout(&args.service, RolloutControl::Undo, args.to.unwrap_or_default()).await?;
+    let service = app
+        .api
+        .control_rollout(
+            &args.service,
+            RolloutControl::Undo,
+            args.to.unwrap_or_default(),
+            args.accept_storage_change,
+        )
+        .await?;
     let restored = service.current_generations.iter().copied().filter(|old| *old < service.generation).max();
     let target =
         args.to.or(restored).map(|generation| format!(" to generation {generation}")).unwrap_or_default();
@@ -93,7 +104,7 @@ pub async fn rollback(app: &App, args: &RollbackArgs) -> Result<(), Failure> {
 /// # Errors
 /// When no rollout is waiting for promotion.
 pub async fn promote(app: &App, args: &PromoteArgs) -> Result<(), Failure> {
-    let service = app.api.control_rollout(&args.service, RolloutControl::Promote, 0).await?;
+    let service = app.api.control_rollout(&args.service, RolloutControl::Promote, 0, false).await?;
     app.print_done(&service, &format!("{} promoted", name(&service)))?;
     follow(app, &service, &args.wait).await
 }
@@ -101,14 +112,14 @@ pub async fn promote(app: &App, args: &PromoteArgs) -> Result<(), Failure> {
 /// # Errors
 /// When no rollout is in progress.
 pub async fn pause(app: &App, args: &PauseArgs) -> Result<(), Failure> {
-    let service = app.api.control_rollout(&args.service, RolloutControl::Pause, 0).await?;
+    let service = app.api.control_rollout(&args.service, RolloutControl::Pause, 0, false).await?;
     app.print_done(&service, &format!("{} paused", name(&service)))
 }
 
 /// # Errors
 /// When no rollout is paused.
 pub async fn resume(app: &App, args: &ResumeArgs) -> Result<(), Failure> {
-    let service = app.api.control_rollout(&args.service, RolloutControl::Resume, 0).await?;
+    let service = app.api.control_rollout(&args.service, RolloutControl::Resume, 0, false).await?;
     app.print_done(&service, &format!("{} resumed", name(&service)))?;
     follow(app, &service, &args.wait).await
 }

@@ -101,7 +101,7 @@ pub struct SpecChangeArgs {
     /// Remove a placement constraint, written as shown by skein service inspect
     #[arg(long, value_name = "CONSTRAINT")]
     pub constraint_rm: Vec<String>,
-    /// Let the service start without its data, such as on a node that its new constraints exclude
+    /// Let the service start without data that it has or might have
     #[arg(long)]
     pub accept_storage_change: bool,
     /// Priority from 0 to 100; higher-priority instances are placed first and can preempt others

@@ -56,6 +56,16 @@ fn a_release_applies_to_a_drain_but_not_to_a_later_outage() {
 }
 
 #[test]
+fn a_release_ends_with_its_drain() {
+    let (mut cluster, _, node) = running(&["/srv/db"]);
+    cluster.accept(CommandKind::Data(DataCommand::Release(vec![("db".to_owned(), node)])));
+    for availability in [Availability::Drained, Availability::Active, Availability::Drained] {
+        cluster.set_availability(node, availability);
+    }
+    assert_eq!(waiting(&mut cluster), 1);
+}
+
+#[test]
 fn the_removal_of_a_node_starts_nothing_empty() {
     let (cluster, db, node) = running(&["data"]);
     for (mut cluster, db, node) in with_unnamed_data().chain([(cluster, db.service, node)]) {
@@ -113,7 +123,11 @@ fn an_update_of_a_stack_keeps_a_written_anonymous_volume() {
     // The planner sees the report and the update in one pass.
     report_volume(&mut cluster, db.service, true, "");
     for image in ["db:2", "db:3"] {
-        cluster.update(db.service, with_image(mounting("db", &[]), image));
+        let mut spec = with_image(mounting("db", &[]), image);
+        spec.update.order = UpdateOrder::StartFirst;
+        cluster.update(db.service, spec);
+        cluster.plan_out();
+        assert!(cluster.state.instances().all(|one| one.beside.is_none()), "it would have two writers");
         assert_eq!(node_of(&mut cluster, db.service), Some(node));
         assert_eq!((needs(&cluster, node), events(&cluster, "DataLeftBehind")), (vec![DataNeed::Stopped], 0));
     }

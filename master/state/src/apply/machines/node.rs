@@ -236,6 +236,7 @@ fn change(
         let message = format!("node {} {does}", node.description.name);
         step.node_event(EventSeverity::Info, reason, &node, message);
         if node.availability == Availability::Active {
+            step.state.withdraw_releases(id);
             node_available::apply(step, id, "takes instances again");
         }
     }

@@ -1,8 +1,6 @@
 //! Queries about what keeps volume backups from protecting a replica: data that they omit, and a repository that
 //! has lost its holders, or that another cluster may still use.
 
-use std::path::Path;
-
 use skein_common::{
     Timestamp,
     instance::Slot,
@@ -14,12 +12,6 @@ use crate::{
     replay_rules::ReplayRule,
     state::{ClusterState, DataKind, Service},
 };
-
-/// Whether the path is for logs, caches or temporary files.
-#[must_use]
-pub fn is_dispensable(path: &str) -> bool {
-    ["/tmp", "/var/cache", "/var/log", "/var/tmp"].iter().any(|tree| Path::new(path).starts_with(tree))
-}
 
 impl<'a> VolumeIndex<'a> {
     /// Everything that the replica has written to since its last start.

@@ -128,6 +128,14 @@ impl ClusterState {
         );
     }
 
+    /// The consent for one drain does not apply to the next.
+    pub(crate) fn withdraw_releases(&mut self, node: NodeId) {
+        self.change_data(
+            |_, one| one.node == node && one.kind != DataKind::Volume && one.released.is_some(),
+            |one| Some(DataRecord { released: None, ..one }),
+        );
+    }
+
     /// Lets the service's replicas leave their host paths and anonymous volumes on the node.
     pub(crate) fn release_data(&mut self, service: &str, node: NodeId) {
         let released = Some(self.revision);

@@ -155,7 +155,7 @@ impl KeptServices {
             if dry_run {
                 app.report(&format!("{scaled} would be scaled to {count}\n"))?;
             } else {
-                let service = app.api.scale(scaled, *count).await?;
+                let service = app.api.scale(scaled, *count, false).await?;
                 app.print_done(&service, &format!("{scaled} scaled to {count}"))?;
                 changed.retain(|one| one.id != service.id);
                 self.active.retain(|one| one.id != service.id);
