@@ -6,7 +6,6 @@
 use skein_common::{NodeId, instance::Slot, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
-    state::volumes::anonymous_target,
     state::{
         Service,
         volumes::{HostPath, anonymous_name, anonymous_target},
