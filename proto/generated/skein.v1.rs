@@ -20,14 +20,16 @@ pub struct User {
     #[prost(bool, tag = "5")]
     pub restricted: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginRequest {
     /// The login token (skl_...).
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginResponse {
     /// The API token (skt_...) for the `authorization: Bearer ...` header.
@@ -40,20 +42,24 @@ pub struct LoginResponse {
     #[prost(message, optional, tag = "3")]
     pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetAuthorityRequest {}
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetAuthorityResponse {
     /// The CA certificate in PEM format.
     #[prost(string, tag = "1")]
     pub certificate: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetSecurityRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetSecurityResponse {
     /// Whether this master has the cluster key.
@@ -70,7 +76,8 @@ pub struct GetSecurityResponse {
     pub plain_clients: ::prost::alloc::vec::Vec<PlainClient>,
 }
 /// A client that does not use TLS.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PlainClient {
     /// The client's address.
@@ -83,7 +90,8 @@ pub struct PlainClient {
     #[prost(message, optional, tag = "3")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RequireTlsRequest {
     /// Proceed even if some nodes or masters have no key. Such nodes are disconnected until they join with a token, and
@@ -91,13 +99,16 @@ pub struct RequireTlsRequest {
     #[prost(bool, tag = "1")]
     pub force: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RequireTlsResponse {}
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetCallerRequest {}
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetCallerResponse {
     /// Unset for root on a master's local socket, and in a cluster without a cluster key. In both cases the caller has
@@ -105,21 +116,24 @@ pub struct GetCallerResponse {
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<User>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetUserRequest {
     /// Required.
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<User>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetUserResponse {
     /// The stored user.
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<User>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListUsersRequest {
     /// Maximum number of results per page; values above 1,000 are treated as 1,000. If 0, the response contains all
@@ -130,7 +144,8 @@ pub struct ListUsersRequest {
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListUsersResponse {
     /// Sorted by name.
@@ -140,14 +155,16 @@ pub struct ListUsersResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteUserRequest {
     /// Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteUserResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -175,7 +192,8 @@ pub struct CreateTokenRequest {
     #[prost(bool, tag = "7")]
     pub allow_rename: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateTokenResponse {
     /// The token: skl_..., skt_... or skj_...
@@ -218,7 +236,8 @@ pub struct Token {
     #[prost(string, tag = "8")]
     pub node_name: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListTokensRequest {
     /// If set, lists only this user's tokens.
@@ -232,7 +251,8 @@ pub struct ListTokensRequest {
     #[prost(string, tag = "3")]
     pub page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListTokensResponse {
     /// Oldest first.
@@ -245,17 +265,20 @@ pub struct ListTokensResponse {
     #[prost(message, optional, tag = "3")]
     pub cluster_time: ::core::option::Option<::prost_types::Timestamp>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RevokeTokenRequest {
     /// The token's ID, or the token itself.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RevokeTokenResponse {}
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JoinNodeRequest {
     /// The join token (skj_...).
@@ -268,28 +291,32 @@ pub struct JoinNodeRequest {
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JoinNodeResponse {
     /// When the node key expires. The agent renews it before then.
     #[prost(message, optional, tag = "1")]
     pub key_expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RenewNodeKeyRequest {
     /// SHA-256 of the new public key (SubjectPublicKeyInfo).
     #[prost(bytes = "bytes", tag = "1")]
     pub key_digest: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RenewNodeKeyResponse {
     /// When the new key expires.
     #[prost(message, optional, tag = "1")]
     pub key_expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CheckJoinRequest {
     /// The join token (skj_...).
@@ -315,7 +342,10 @@ pub struct CheckJoinResponse {
     pub node_address: ::prost::alloc::string::String,
     /// The cluster address of each master, by name. Set only for a master token.
     #[prost(map = "string, string", tag = "5")]
-    pub masters: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub masters: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// The cluster's clock.
     #[prost(message, optional, tag = "6")]
     pub now: ::core::option::Option<::prost_types::Timestamp>,
@@ -326,7 +356,8 @@ pub struct CheckJoinResponse {
     #[prost(string, tag = "71")]
     pub service_addresses: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JoinMasterRequest {
     /// The join token (skj_...).
@@ -336,7 +367,8 @@ pub struct JoinMasterRequest {
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JoinMasterResponse {
     /// The contents of the cluster.key file.
@@ -346,7 +378,8 @@ pub struct JoinMasterResponse {
     #[prost(string, repeated, tag = "2")]
     pub cluster_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Secret {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 64 characters.
@@ -354,7 +387,10 @@ pub struct Secret {
     pub name: ::prost::alloc::string::String,
     /// User-defined labels.
     #[prost(map = "string, string", tag = "2")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Incremented on every change.
     #[prost(uint64, tag = "3")]
     pub version: u64,
@@ -374,7 +410,8 @@ pub struct Secret {
     #[prost(bool, tag = "8")]
     pub deployed: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetSecretRequest {
     /// Required.
@@ -382,7 +419,10 @@ pub struct SetSecretRequest {
     pub name: ::prost::alloc::string::String,
     /// If not empty, replaces the current labels.
     #[prost(map = "string, string", tag = "2")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// At most 500 KiB.
     #[prost(bytes = "bytes", tag = "3")]
     pub content: ::prost::bytes::Bytes,
@@ -394,7 +434,8 @@ pub struct SetSecretRequest {
     #[prost(bool, tag = "5")]
     pub defer_rollout: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetSecretResponse {
     /// The new version, or the current version if the content is unchanged.
@@ -404,7 +445,8 @@ pub struct SetSecretResponse {
     #[prost(bool, tag = "2")]
     pub changed: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListSecretsRequest {
     /// Maximum number of results per page; values above 1,000 are treated as 1,000. If 0, the response contains all
@@ -415,7 +457,8 @@ pub struct ListSecretsRequest {
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListSecretsResponse {
     /// Sorted by name.
@@ -425,14 +468,16 @@ pub struct ListSecretsResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteSecretRequest {
     /// Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteSecretResponse {}
 /// The access level that a call requires. Every rpc declares one: option (skein.v1.access) = ACCESS_VIEWER.
@@ -631,9 +676,15 @@ impl TokenKind {
 }
 /// Generated client implementations.
 pub mod access_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages users, user tokens and join tokens. A cluster without a cluster key has none of these, and anyone who can
     /// reach its ports has full access.
     ///
@@ -657,18 +708,22 @@ pub mod access_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> AccessServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AccessServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AccessServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -714,91 +769,113 @@ pub mod access_service_client {
         pub async fn get_authority(
             &mut self,
             request: impl tonic::IntoRequest<super::GetAuthorityRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetAuthorityResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.AccessService/GetAuthority",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetAuthorityResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetAuthority", request.into_request()).await
         }
         /// Returns the status of the migration to TLS, as seen by the master that receives the request.
         pub async fn get_security(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSecurityRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetSecurityResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetSecurity", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetSecurityResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetSecurity", request.into_request()).await
         }
         /// Permanently disables plaintext connections. Fails with FAILED_PRECONDITION if any node does not have its own key.
         pub async fn require_tls(
             &mut self,
             request: impl tonic::IntoRequest<super::RequireTlsRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequireTlsResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/RequireTls", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::RequireTlsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/RequireTls", request.into_request()).await
         }
         /// Returns the caller's identity and permissions.
         pub async fn get_caller(
             &mut self,
             request: impl tonic::IntoRequest<super::GetCallerRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetCallerResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetCaller", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetCallerResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/GetCaller", request.into_request()).await
         }
         /// Creates a user or replaces a user's role. Existing tokens remain valid.
         pub async fn set_user(
             &mut self,
             request: impl tonic::IntoRequest<super::SetUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetUserResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/SetUser", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::SetUserResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/SetUser", request.into_request()).await
         }
         /// Lists users, sorted by name.
         pub async fn list_users(
             &mut self,
             request: impl tonic::IntoRequest<super::ListUsersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListUsersResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/ListUsers", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/ListUsers", request.into_request()).await
         }
         /// Deletes a user, revokes the user's tokens and cancels the user's in-flight calls.
         pub async fn delete_user(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteUserResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/DeleteUser", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteUserResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/DeleteUser", request.into_request()).await
         }
         /// Creates a login, API or join token. The token appears only in this response; the masters store only its digest.
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/CreateToken", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/CreateToken", request.into_request()).await
         }
         /// Lists unexpired tokens, oldest first.
         pub async fn list_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTokensRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTokensResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/ListTokens", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/ListTokens", request.into_request()).await
         }
         /// Revokes a token immediately and cancels in-flight calls that use it.
         pub async fn revoke_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/RevokeToken", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AccessService/RevokeToken", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod access_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AccessServiceServer.
     #[async_trait]
@@ -812,22 +889,34 @@ pub mod access_service_server {
         async fn get_authority(
             &self,
             request: tonic::Request<super::GetAuthorityRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetAuthorityResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetAuthorityResponse>,
+            tonic::Status,
+        >;
         /// Returns the status of the migration to TLS, as seen by the master that receives the request.
         async fn get_security(
             &self,
             request: tonic::Request<super::GetSecurityRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetSecurityResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetSecurityResponse>,
+            tonic::Status,
+        >;
         /// Permanently disables plaintext connections. Fails with FAILED_PRECONDITION if any node does not have its own key.
         async fn require_tls(
             &self,
             request: tonic::Request<super::RequireTlsRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequireTlsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RequireTlsResponse>,
+            tonic::Status,
+        >;
         /// Returns the caller's identity and permissions.
         async fn get_caller(
             &self,
             request: tonic::Request<super::GetCallerRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetCallerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetCallerResponse>,
+            tonic::Status,
+        >;
         /// Creates a user or replaces a user's role. Existing tokens remain valid.
         async fn set_user(
             &self,
@@ -837,27 +926,42 @@ pub mod access_service_server {
         async fn list_users(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListUsersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        >;
         /// Deletes a user, revokes the user's tokens and cancels the user's in-flight calls.
         async fn delete_user(
             &self,
             request: tonic::Request<super::DeleteUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteUserResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteUserResponse>,
+            tonic::Status,
+        >;
         /// Creates a login, API or join token. The token appears only in this response; the masters store only its digest.
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
         /// Lists unexpired tokens, oldest first.
         async fn list_tokens(
             &self,
             request: tonic::Request<super::ListTokensRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTokensResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        >;
         /// Revokes a token immediately and cancels in-flight calls that use it.
         async fn revoke_token(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages users, user tokens and join tokens. A cluster without a cluster key has none of these, and anyone who can
     /// reach its ports has full access.
@@ -884,7 +988,10 @@ pub mod access_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -928,7 +1035,10 @@ pub mod access_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -942,35 +1052,55 @@ pub mod access_service_server {
                 "/skein.v1.AccessService/Login" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::login(it, req)))
                 }
-                "/skein.v1.AccessService/GetAuthority" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_authority(it, req)),
-                ),
-                "/skein.v1.AccessService/GetSecurity" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_security(it, req))),
-                "/skein.v1.AccessService/RequireTls" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::require_tls(it, req))),
-                "/skein.v1.AccessService/GetCaller" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_caller(it, req))),
-                "/skein.v1.AccessService/SetUser" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_user(it, req))),
-                "/skein.v1.AccessService/ListUsers" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_users(it, req))),
-                "/skein.v1.AccessService/DeleteUser" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_user(it, req))),
-                "/skein.v1.AccessService/CreateToken" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_token(it, req))),
-                "/skein.v1.AccessService/ListTokens" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_tokens(it, req))),
-                "/skein.v1.AccessService/RevokeToken" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::revoke_token(it, req))),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.AccessService/GetAuthority" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_authority(it, req)))
+                }
+                "/skein.v1.AccessService/GetSecurity" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_security(it, req)))
+                }
+                "/skein.v1.AccessService/RequireTls" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::require_tls(it, req)))
+                }
+                "/skein.v1.AccessService/GetCaller" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_caller(it, req)))
+                }
+                "/skein.v1.AccessService/SetUser" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_user(it, req)))
+                }
+                "/skein.v1.AccessService/ListUsers" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_users(it, req)))
+                }
+                "/skein.v1.AccessService/DeleteUser" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_user(it, req)))
+                }
+                "/skein.v1.AccessService/CreateToken" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_token(it, req)))
+                }
+                "/skein.v1.AccessService/ListTokens" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_tokens(it, req)))
+                }
+                "/skein.v1.AccessService/RevokeToken" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::revoke_token(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -994,9 +1124,15 @@ pub mod access_service_server {
 }
 /// Generated client implementations.
 pub mod join_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Joins machines to the cluster.
     #[derive(Debug, Clone)]
     pub struct JoinServiceClient<T> {
@@ -1017,18 +1153,22 @@ pub mod join_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> JoinServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> JoinServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             JoinServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1067,41 +1207,55 @@ pub mod join_service_client {
         pub async fn check_join(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckJoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckJoinResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/CheckJoin", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::CheckJoinResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/CheckJoin", request.into_request()).await
         }
         /// Registers a machine as a node. The agent presents a self-signed certificate, and from then on the cluster
         /// identifies the node by that certificate's key.
         pub async fn join_node(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinNodeResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/JoinNode", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::JoinNodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/JoinNode", request.into_request()).await
         }
         /// Replaces the calling node's key. The old key becomes invalid when the new one is first used. This is the only call
         /// that accepts an expired key.
         pub async fn renew_node_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewNodeKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::RenewNodeKeyResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/RenewNodeKey", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::RenewNodeKeyResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/RenewNodeKey", request.into_request()).await
         }
         /// Returns the cluster key and the addresses of the existing masters to a new master.
         pub async fn join_master(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinMasterRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinMasterResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/JoinMaster", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::JoinMasterResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/JoinMaster", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod join_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with JoinServiceServer.
     #[async_trait]
@@ -1110,24 +1264,36 @@ pub mod join_service_server {
         async fn check_join(
             &self,
             request: tonic::Request<super::CheckJoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckJoinResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckJoinResponse>,
+            tonic::Status,
+        >;
         /// Registers a machine as a node. The agent presents a self-signed certificate, and from then on the cluster
         /// identifies the node by that certificate's key.
         async fn join_node(
             &self,
             request: tonic::Request<super::JoinNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::JoinNodeResponse>,
+            tonic::Status,
+        >;
         /// Replaces the calling node's key. The old key becomes invalid when the new one is first used. This is the only call
         /// that accepts an expired key.
         async fn renew_node_key(
             &self,
             request: tonic::Request<super::RenewNodeKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::RenewNodeKeyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RenewNodeKeyResponse>,
+            tonic::Status,
+        >;
         /// Returns the cluster key and the addresses of the existing masters to a new master.
         async fn join_master(
             &self,
             request: tonic::Request<super::JoinMasterRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinMasterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::JoinMasterResponse>,
+            tonic::Status,
+        >;
     }
     /// Joins machines to the cluster.
     #[derive(Debug)]
@@ -1151,7 +1317,10 @@ pub mod join_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1195,7 +1364,10 @@ pub mod join_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -1206,23 +1378,37 @@ pub mod join_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.JoinService/CheckJoin" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::check_join(it, req))),
-                "/skein.v1.JoinService/JoinNode" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::join_node(it, req))),
-                "/skein.v1.JoinService/RenewNodeKey" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::renew_node_key(it, req)),
-                ),
-                "/skein.v1.JoinService/JoinMaster" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::join_master(it, req))),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.JoinService/CheckJoin" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::check_join(it, req)))
+                }
+                "/skein.v1.JoinService/JoinNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::join_node(it, req)))
+                }
+                "/skein.v1.JoinService/RenewNodeKey" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::renew_node_key(it, req)))
+                }
+                "/skein.v1.JoinService/JoinMaster" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::join_master(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -1246,9 +1432,15 @@ pub mod join_service_server {
 }
 /// Generated client implementations.
 pub mod secret_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages secrets: passwords and keys that containers read as files. The masters store secrets encrypted and send each
     /// one only to nodes that run a container that needs it.
     #[derive(Debug, Clone)]
@@ -1270,18 +1462,22 @@ pub mod secret_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> SecretServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SecretServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             SecretServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1320,35 +1516,43 @@ pub mod secret_service_client {
         pub async fn set_secret(
             &mut self,
             request: impl tonic::IntoRequest<super::SetSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetSecretResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.SecretService/SetSecret", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::SetSecretResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.SecretService/SetSecret", request.into_request()).await
         }
         /// Lists secrets, sorted by name. No call returns their contents.
         pub async fn list_secrets(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSecretsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListSecretsResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.SecretService/ListSecrets", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListSecretsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.SecretService/ListSecrets", request.into_request()).await
         }
         /// Deletes a secret. Fails with FAILED_PRECONDITION if a service uses it.
         pub async fn delete_secret(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteSecretResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.SecretService/DeleteSecret",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteSecretResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.SecretService/DeleteSecret", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod secret_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SecretServiceServer.
     #[async_trait]
@@ -1357,17 +1561,26 @@ pub mod secret_service_server {
         async fn set_secret(
             &self,
             request: tonic::Request<super::SetSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetSecretResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetSecretResponse>,
+            tonic::Status,
+        >;
         /// Lists secrets, sorted by name. No call returns their contents.
         async fn list_secrets(
             &self,
             request: tonic::Request<super::ListSecretsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListSecretsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListSecretsResponse>,
+            tonic::Status,
+        >;
         /// Deletes a secret. Fails with FAILED_PRECONDITION if a service uses it.
         async fn delete_secret(
             &self,
             request: tonic::Request<super::DeleteSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteSecretResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteSecretResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages secrets: passwords and keys that containers read as files. The masters store secrets encrypted and send each
     /// one only to nodes that run a container that needs it.
@@ -1392,7 +1605,10 @@ pub mod secret_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1436,7 +1652,10 @@ pub mod secret_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -1447,21 +1666,34 @@ pub mod secret_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.SecretService/SetSecret" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_secret(it, req))),
-                "/skein.v1.SecretService/ListSecrets" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_secrets(it, req))),
-                "/skein.v1.SecretService/DeleteSecret" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::delete_secret(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.SecretService/SetSecret" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_secret(it, req)))
+                }
+                "/skein.v1.SecretService/ListSecrets" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_secrets(it, req)))
+                }
+                "/skein.v1.SecretService/DeleteSecret" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_secret(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -1492,7 +1724,8 @@ pub mod secret_service_server {
 /// OUT_OF_RANGE means that the revision is no longer retained; start over without after_revision. If a client falls too
 /// far behind, the stream closes with ABORTED, the reason SLOW_CONSUMER, and the revision to resume from in
 /// ErrorInfo.metadata\["resume_revision"\].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Synced {
     /// The revision that the snapshot reflects.
@@ -1500,7 +1733,8 @@ pub struct Synced {
     pub revision: u64,
 }
 /// Reports progress when there are no changes to send.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Bookmark {
     /// All changes up to this revision have been sent.
@@ -1508,7 +1742,8 @@ pub struct Bookmark {
     pub revision: u64,
 }
 /// Resource quantities that a node provides or an instance requires.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Resources {
     /// CPU in millicores.
@@ -1606,7 +1841,8 @@ pub struct BackupFileRequest {
     pub data: ::prost::bytes::Bytes,
 }
 /// The result of a BackupFileRequest.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BackupFileResponse {
     /// As in the request.
@@ -1629,7 +1865,8 @@ pub struct BackupFileResponse {
     pub limit_bytes: u64,
 }
 /// A request for one node's copy of the repository.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BackupFileTask {
     /// The operation.
@@ -1694,7 +1931,8 @@ impl BackupFileAction {
     }
 }
 /// How DNS records or a floating address follow the ready nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EntryPointConfig {
     /// rfc2136, cloudflare, hetzner, or an executable in the masters' provider directory. If empty, nothing is changed.
@@ -1723,7 +1961,8 @@ pub struct GetEntryPointRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetEntryPointResponse {
     /// The settings, with their defaults.
@@ -1737,7 +1976,8 @@ pub struct GetEntryPointResponse {
     pub problem: ::prost::alloc::string::String,
 }
 /// A node's part in the entry point.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EntryNode {
     /// Name of the node.
@@ -1753,7 +1993,8 @@ pub struct EntryNode {
     #[prost(string, tag = "4")]
     pub obstacle: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TestEntryPointRequest {
     /// The settings to try. Default: the cluster's.
@@ -1766,7 +2007,8 @@ pub struct TestEntryPointRequest {
     #[prost(string, tag = "3")]
     pub master: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TestEntryPointResponse {
     /// Why the call failed. Empty if it succeeded.
@@ -1774,7 +2016,8 @@ pub struct TestEntryPointResponse {
     pub problem: ::prost::alloc::string::String,
 }
 /// When machines are rebooted automatically.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MaintenanceConfig {
     /// A cron expression for the start of each window. If empty, machines are rebooted only on request.
@@ -1794,7 +2037,8 @@ pub struct MaintenanceConfig {
     pub settle_time: ::core::option::Option<::prost_types::Duration>,
 }
 /// How nodes work with an external load balancer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TrafficConfig {
     /// How long a leaving node keeps accepting connections after its /ready has started to fail. Default: 15 s.
@@ -1829,7 +2073,8 @@ pub struct NodeMaintenance {
     #[prost(string, tag = "8")]
     pub drained_by: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RebootNodesRequest {
     /// IDs or names. Exactly one of nodes, all and required must be set.
@@ -1854,7 +2099,8 @@ pub struct RebootNodesRequest {
     #[prost(bool, tag = "7")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RebootNodesResponse {
     /// In the expected order. Each node is checked again when its turn comes.
@@ -1862,7 +2108,8 @@ pub struct RebootNodesResponse {
     pub reboots: ::prost::alloc::vec::Vec<PlannedReboot>,
 }
 /// What rebooting a node now would do.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PlannedReboot {
     /// ID of the node.
@@ -1884,7 +2131,8 @@ pub struct PlannedReboot {
     #[prost(string, repeated, tag = "6")]
     pub restarts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CancelRebootsRequest {
     /// IDs or names. Default: all nodes.
@@ -1897,14 +2145,16 @@ pub struct CancelRebootsRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CancelRebootsResponse {
     /// The nodes whose reboots were queued or in progress.
     #[prost(string, repeated, tag = "1")]
     pub node_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LeaveTrafficRequest {
     /// ID or name.
@@ -1917,7 +2167,8 @@ pub struct LeaveTrafficRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LeaveTrafficResponse {}
 /// The steps of a reboot, in order.
@@ -2018,7 +2269,8 @@ pub struct PlacementPolicy {
     pub home: ::core::option::Option<ProjectHome>,
 }
 /// The directory on a node whose paths a Compose project mounts in place.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ProjectHome {
     /// Name of the stack.
@@ -2036,7 +2288,8 @@ pub struct ProjectHome {
 }
 /// Limits the difference in the service's instance count between any topology domain and the domain with the fewest
 /// instances to max_skew.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TopologySpread {
     /// node, node.pool or node.labels.NAME. Nodes without the label are excluded.
@@ -2066,7 +2319,8 @@ pub struct Affinity {
     pub weight: ::core::option::Option<u32>,
 }
 /// The amount of a generic resource that one instance needs.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenericRequest {
     /// The resource name, such as gpu.
@@ -2083,7 +2337,8 @@ pub struct GenericRequest {
     pub models: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The amount of a generic resource that a node provides.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenericResource {
     /// The resource name, such as gpu.
@@ -2097,7 +2352,8 @@ pub struct GenericResource {
     pub count: u32,
 }
 /// A device, or a share of one, that is allocated to an instance.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeviceShare {
     /// As in GenericResource.
@@ -2179,7 +2435,8 @@ impl AffinityDirection {
     }
 }
 /// Cluster-wide settings. Unset fields use their defaults.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ClusterConfig {
     /// How instances are placed on nodes.
@@ -2229,7 +2486,8 @@ pub struct ClusterConfig {
     pub compose: ::core::option::Option<ComposeConfig>,
 }
 /// Defaults of `skein compose` for all users of the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ComposeConfig {
     /// Whether `skein compose up` fails as soon as a dependency is unhealthy, instead of waiting for it to recover. An
@@ -2238,7 +2496,8 @@ pub struct ComposeConfig {
     pub fail_on_unhealthy_dependency: ::core::option::Option<bool>,
 }
 /// Where volume backups are stored. Backups use the restic format.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeBackupConfig {
     /// `cluster` for two of the nodes, the absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX. If
@@ -2270,7 +2529,8 @@ pub struct VolumeBackupConfig {
     pub max_pause_seconds: ::core::option::Option<u32>,
 }
 /// How automatic certificates are obtained.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AcmeConfig {
     /// Accepts the certificate authority's terms of service. Until then, no certificate is ordered. Default: false.
@@ -2296,7 +2556,8 @@ pub struct AcmeConfig {
     pub dns_only: ::core::option::Option<bool>,
 }
 /// The certificate that masters present on the API port to clients that request a given host name.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ConsoleConfig {
     /// A host name that resolves to one or more masters.
@@ -2307,7 +2568,8 @@ pub struct ConsoleConfig {
     pub certificate: ::prost::alloc::string::String,
 }
 /// How clients reach the masters.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ApiConfig {
     /// Up to 16 further addresses (HOST:PORT) that lead to the masters' API, such as public addresses behind 1:1 NAT.
@@ -2316,7 +2578,8 @@ pub struct ApiConfig {
     pub public_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Limits for all node pools together.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolsConfig {
     /// A decimal number such as 1.50. No machine is requested that would take the hourly cost of all pools above it.
@@ -2325,7 +2588,8 @@ pub struct PoolsConfig {
     pub max_hourly_cost: ::prost::alloc::string::String,
 }
 /// What containers are allowed to do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ContainersConfig {
     /// Whether services can use ContainerSpec.host_access. Otherwise, it is dropped with a warning when a service is
@@ -2351,7 +2615,8 @@ pub struct MonitoringConfig {
     pub agent_port: ::core::option::Option<u32>,
 }
 /// Limits for the archived logs of removed containers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LogsConfig {
     /// How long a log is kept after its container is removed, up to 400 days. 0 keeps none. Default: 7 days.
@@ -2404,7 +2669,8 @@ pub struct SchedulingConfig {
     pub rebalance: ::core::option::Option<RebalanceConfig>,
 }
 /// Decimal numbers from 0 to 10^15, with at most three decimal places. The defaults differ by orders of magnitude.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScoreWeights {
     /// Weight of the priority, which is the same on every node and only orders the queue. Default: 1000000000000.
@@ -2422,7 +2688,8 @@ pub struct ScoreWeights {
     pub utilisation: ::prost::alloc::string::String,
 }
 /// Whether the cluster acts on measured load.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SizingConfig {
     /// Place instances by measured load, and relieve overloaded nodes with moves or new nodes. If unset in an update, it
@@ -2434,7 +2701,8 @@ pub struct SizingConfig {
     pub heal_spread: ::core::option::Option<bool>,
 }
 /// Automatic rebalancing settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RebalanceConfig {
     /// Rebalance periodically and after a node joins or rejoins. Default: false.
@@ -2457,7 +2725,8 @@ pub struct GetClusterConfigRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetClusterConfigResponse {
     /// The configured settings.
@@ -2473,7 +2742,8 @@ pub struct GetClusterConfigResponse {
     #[prost(message, optional, tag = "4")]
     pub rebalance: ::core::option::Option<RebalanceRun>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateClusterConfigRequest {
     /// Replaces the configured settings. Required.
@@ -2493,7 +2763,8 @@ pub struct UpdateClusterConfigRequest {
     #[prost(message, optional, tag = "5")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateClusterConfigResponse {
     /// The configured settings after the update.
@@ -2540,7 +2811,8 @@ pub struct RebalanceRequest {
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RebalanceResponse {
     /// The planned moves, in order.
@@ -2551,7 +2823,8 @@ pub struct RebalanceResponse {
     pub run: ::core::option::Option<RebalanceRun>,
 }
 /// Replaces an instance with a new one on another node.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RebalanceMove {
     /// ID of the instance being replaced.
@@ -2585,14 +2858,16 @@ pub struct RebalanceMove {
     #[prost(bool, tag = "10")]
     pub start_first: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StopRebalanceRequest {
     /// Idempotency key. A retry with the same ID returns the original response.
     #[prost(string, tag = "1")]
     pub request_id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StopRebalanceResponse {
     /// Whether a rebalance was in progress.
@@ -2635,10 +2910,12 @@ pub struct Member {
     #[prost(enumeration = "MemberHealth", tag = "10")]
     pub health: i32,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetStatusRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetStatusResponse {
     /// Empty until the cluster has been bootstrapped.
@@ -2693,14 +2970,16 @@ pub struct GetStatusResponse {
     #[prost(message, optional, tag = "22")]
     pub election_timeout: ::core::option::Option<::prost_types::Duration>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetMemberStatusRequest {
     /// Name of the master. Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetMemberStatusResponse {
     /// Unset if the master is unreachable.
@@ -2716,7 +2995,8 @@ pub struct DiagnoseRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DiagnoseResponse {
     /// Includes the checks that passed. For a restricted user, they cover only the services and data of their stacks.
@@ -2739,7 +3019,8 @@ pub struct Finding {
     #[prost(string, tag = "4")]
     pub remedy: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AddMasterRequest {
     /// Name that the new master was started with. Required.
@@ -2752,21 +3033,24 @@ pub struct AddMasterRequest {
     #[prost(string, tag = "3")]
     pub cluster_address: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AddMasterResponse {
     /// All members, including the new one.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemoveMasterRequest {
     /// Name of the master. Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemoveMasterResponse {
     /// The remaining members.
@@ -2776,14 +3060,16 @@ pub struct RemoveMasterResponse {
     #[prost(bool, tag = "2")]
     pub removed: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TransferLeadershipRequest {
     /// Name of the new leader. Default: the most up-to-date voter.
     #[prost(string, tag = "1")]
     pub to: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TransferLeadershipResponse {
     /// Name of the current leader.
@@ -3006,9 +3292,15 @@ impl FindingStatus {
 }
 /// Generated client implementations.
 pub mod cluster_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the masters and cluster-wide settings.
     #[derive(Debug, Clone)]
     pub struct ClusterServiceClient<T> {
@@ -3029,18 +3321,22 @@ pub mod cluster_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ClusterServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ClusterServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ClusterServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3080,22 +3376,22 @@ pub mod cluster_service_client {
         pub async fn get_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStatusResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetStatus", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetStatusResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetStatus", request.into_request()).await
         }
         /// Returns the status that another master reports, for clients that can call only this master, such as root on its
         /// local socket.
         pub async fn get_member_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetMemberStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetMemberStatusResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterService/GetMemberStatus",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetMemberStatusResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetMemberStatus", request.into_request()).await
         }
         /// Checks the masters, the nodes and their connections, data, backups and alert receivers, as `skein doctor` does.
         /// Without a quorum, it checks the masters and reports a failure for the rest. It queries every node and can take
@@ -3103,91 +3399,83 @@ pub mod cluster_service_client {
         pub async fn diagnose(
             &mut self,
             request: impl tonic::IntoRequest<super::DiagnoseRequest>,
-        ) -> std::result::Result<tonic::Response<super::DiagnoseResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/Diagnose", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::DiagnoseResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/Diagnose", request.into_request()).await
         }
         /// Adds a master that was started without --initial-masters. It joins as a learner and is promoted to a voter once it
         /// has caught up. The call returns after the promotion.
         pub async fn add_master(
             &mut self,
             request: impl tonic::IntoRequest<super::AddMasterRequest>,
-        ) -> std::result::Result<tonic::Response<super::AddMasterResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/AddMaster", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::AddMasterResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/AddMaster", request.into_request()).await
         }
         /// Removes a master from the cluster. Fails with FAILED_PRECONDITION for the last voter.
         pub async fn remove_master(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMasterRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveMasterResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterService/RemoveMaster",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMasterResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/RemoveMaster", request.into_request()).await
         }
         /// Transfers leadership to another voter.
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeadershipResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterService/TransferLeadership",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeadershipResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/TransferLeadership", request.into_request()).await
         }
         /// Returns the cluster-wide settings, both as configured and as they are in effect.
         pub async fn get_cluster_config(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetClusterConfigResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterService/GetClusterConfig",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetClusterConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetClusterConfig", request.into_request()).await
         }
         /// Replaces the configured settings. Unset fields revert to their defaults.
         pub async fn update_cluster_config(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateClusterConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateClusterConfigResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterService/UpdateClusterConfig",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateClusterConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/UpdateClusterConfig", request.into_request()).await
         }
         /// Returns the entry nodes, and which of them the entry point leads to.
         pub async fn get_entry_point(
             &mut self,
             request: impl tonic::IntoRequest<super::GetEntryPointRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetEntryPointResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterService/GetEntryPoint",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetEntryPointResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetEntryPoint", request.into_request()).await
         }
         /// Makes one master call a provider with the ready entry nodes, as the leader would. This changes the names or
         /// addresses, but stores nothing.
         pub async fn test_entry_point(
             &mut self,
             request: impl tonic::IntoRequest<super::TestEntryPointRequest>,
-        ) -> std::result::Result<tonic::Response<super::TestEntryPointResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterService/TestEntryPoint",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::TestEntryPointResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/TestEntryPoint", request.into_request()).await
         }
         /// Moves instances to better nodes, a few at a time, until no move is worthwhile. Returns immediately with the planned
         /// moves, which can change as the cluster changes. Fails with FAILED_PRECONDITION if a rebalance with a different goal
@@ -3195,27 +3483,33 @@ pub mod cluster_service_client {
         pub async fn rebalance(
             &mut self,
             request: impl tonic::IntoRequest<super::RebalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RebalanceResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/Rebalance", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::RebalanceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/Rebalance", request.into_request()).await
         }
         /// Stops the rebalance from starting further moves.
         pub async fn stop_rebalance(
             &mut self,
             request: impl tonic::IntoRequest<super::StopRebalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::StopRebalanceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterService/StopRebalance",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::StopRebalanceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/StopRebalance", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod cluster_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServiceServer.
     #[async_trait]
@@ -3225,69 +3519,105 @@ pub mod cluster_service_server {
         async fn get_status(
             &self,
             request: tonic::Request<super::GetStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStatusResponse>,
+            tonic::Status,
+        >;
         /// Returns the status that another master reports, for clients that can call only this master, such as root on its
         /// local socket.
         async fn get_member_status(
             &self,
             request: tonic::Request<super::GetMemberStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetMemberStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetMemberStatusResponse>,
+            tonic::Status,
+        >;
         /// Checks the masters, the nodes and their connections, data, backups and alert receivers, as `skein doctor` does.
         /// Without a quorum, it checks the masters and reports a failure for the rest. It queries every node and can take
         /// four seconds, so use GetStatus for frequent health checks.
         async fn diagnose(
             &self,
             request: tonic::Request<super::DiagnoseRequest>,
-        ) -> std::result::Result<tonic::Response<super::DiagnoseResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DiagnoseResponse>,
+            tonic::Status,
+        >;
         /// Adds a master that was started without --initial-masters. It joins as a learner and is promoted to a voter once it
         /// has caught up. The call returns after the promotion.
         async fn add_master(
             &self,
             request: tonic::Request<super::AddMasterRequest>,
-        ) -> std::result::Result<tonic::Response<super::AddMasterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AddMasterResponse>,
+            tonic::Status,
+        >;
         /// Removes a master from the cluster. Fails with FAILED_PRECONDITION for the last voter.
         async fn remove_master(
             &self,
             request: tonic::Request<super::RemoveMasterRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveMasterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMasterResponse>,
+            tonic::Status,
+        >;
         /// Transfers leadership to another voter.
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeadershipResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeadershipResponse>,
+            tonic::Status,
+        >;
         /// Returns the cluster-wide settings, both as configured and as they are in effect.
         async fn get_cluster_config(
             &self,
             request: tonic::Request<super::GetClusterConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetClusterConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetClusterConfigResponse>,
+            tonic::Status,
+        >;
         /// Replaces the configured settings. Unset fields revert to their defaults.
         async fn update_cluster_config(
             &self,
             request: tonic::Request<super::UpdateClusterConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateClusterConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateClusterConfigResponse>,
+            tonic::Status,
+        >;
         /// Returns the entry nodes, and which of them the entry point leads to.
         async fn get_entry_point(
             &self,
             request: tonic::Request<super::GetEntryPointRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetEntryPointResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetEntryPointResponse>,
+            tonic::Status,
+        >;
         /// Makes one master call a provider with the ready entry nodes, as the leader would. This changes the names or
         /// addresses, but stores nothing.
         async fn test_entry_point(
             &self,
             request: tonic::Request<super::TestEntryPointRequest>,
-        ) -> std::result::Result<tonic::Response<super::TestEntryPointResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TestEntryPointResponse>,
+            tonic::Status,
+        >;
         /// Moves instances to better nodes, a few at a time, until no move is worthwhile. Returns immediately with the planned
         /// moves, which can change as the cluster changes. Fails with FAILED_PRECONDITION if a rebalance with a different goal
         /// is in progress.
         async fn rebalance(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RebalanceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RebalanceResponse>,
+            tonic::Status,
+        >;
         /// Stops the rebalance from starting further moves.
         async fn stop_rebalance(
             &self,
             request: tonic::Request<super::StopRebalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::StopRebalanceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StopRebalanceResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages the masters and cluster-wide settings.
     #[derive(Debug)]
@@ -3311,7 +3641,10 @@ pub mod cluster_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3355,7 +3688,10 @@ pub mod cluster_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -3366,53 +3702,61 @@ pub mod cluster_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.ClusterService/GetStatus" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_status(it, req))),
-                "/skein.v1.ClusterService/GetMemberStatus" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_member_status(it, req)),
-                ),
-                "/skein.v1.ClusterService/Diagnose" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::diagnose(it, req))),
-                "/skein.v1.ClusterService/AddMaster" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::add_master(it, req))),
-                "/skein.v1.ClusterService/RemoveMaster" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::remove_master(it, req)),
-                ),
-                "/skein.v1.ClusterService/TransferLeadership" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::transfer_leadership(it, req)),
-                ),
-                "/skein.v1.ClusterService/GetClusterConfig" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_cluster_config(it, req)),
-                ),
-                "/skein.v1.ClusterService/UpdateClusterConfig" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::update_cluster_config(it, req)),
-                ),
-                "/skein.v1.ClusterService/GetEntryPoint" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_entry_point(it, req)),
-                ),
-                "/skein.v1.ClusterService/TestEntryPoint" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::test_entry_point(it, req)),
-                ),
-                "/skein.v1.ClusterService/Rebalance" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::rebalance(it, req))),
-                "/skein.v1.ClusterService/StopRebalance" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::stop_rebalance(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.ClusterService/GetStatus" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_status(it, req)))
+                }
+                "/skein.v1.ClusterService/GetMemberStatus" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_member_status(it, req)))
+                }
+                "/skein.v1.ClusterService/Diagnose" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::diagnose(it, req)))
+                }
+                "/skein.v1.ClusterService/AddMaster" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::add_master(it, req)))
+                }
+                "/skein.v1.ClusterService/RemoveMaster" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_master(it, req)))
+                }
+                "/skein.v1.ClusterService/TransferLeadership" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::transfer_leadership(it, req)))
+                }
+                "/skein.v1.ClusterService/GetClusterConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_cluster_config(it, req)))
+                }
+                "/skein.v1.ClusterService/UpdateClusterConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_cluster_config(it, req)))
+                }
+                "/skein.v1.ClusterService/GetEntryPoint" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_entry_point(it, req)))
+                }
+                "/skein.v1.ClusterService/TestEntryPoint" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::test_entry_point(it, req)))
+                }
+                "/skein.v1.ClusterService/Rebalance" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::rebalance(it, req)))
+                }
+                "/skein.v1.ClusterService/StopRebalance" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::stop_rebalance(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3559,7 +3903,8 @@ pub struct BalancePolicy {
     pub max_body_bytes: ::core::option::Option<u64>,
 }
 /// The weight of all instances on nodes with this label.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeWeight {
     /// Name of a node label, without the `node.labels.` prefix.
@@ -3574,7 +3919,8 @@ pub struct NodeWeight {
 }
 /// An active health check that each node's load balancer runs independently. At most half of the instances are ejected
 /// at a time.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ActiveCheck {
     /// A GET request for this path must return a status below 400. If empty, a successful connection passes the check.
@@ -3594,7 +3940,8 @@ pub struct ActiveCheck {
     pub rise: ::core::option::Option<u32>,
 }
 /// The address at which nodes listen on one published port.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PortAddress {
     /// The published port.
@@ -3800,7 +4147,8 @@ impl BalanceAlgorithm {
 }
 /// The network as nodes see it. The leader sends it on the Session stream, before the assignments and endpoints that
 /// depend on it. Addresses and ranges are in their usual text form.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NetworkUpdate {
     /// Entries that are not in this update are removed. Set in the first update of a session.
@@ -3860,7 +4208,8 @@ pub mod network_entry {
         RemovedShard(u32),
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NetworkSettings {
     /// WireGuard if set, otherwise VXLAN.
@@ -3885,7 +4234,8 @@ pub struct NetworkSettings {
     #[prost(string, optional, tag = "7")]
     pub relay_node_id: ::core::option::Option<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeLocation {
     /// ID of the node.
@@ -3904,7 +4254,8 @@ pub struct NodeLocation {
     #[prost(bool, tag = "70")]
     pub is_withdrawn: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NetworkPeer {
     /// ID of the node.
@@ -3935,7 +4286,8 @@ pub struct NetworkPeer {
     #[prost(bool, tag = "9")]
     pub ipv6: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RoutedService {
     /// ID of the service.
@@ -3972,7 +4324,8 @@ pub struct RoutedService {
     #[prost(string, repeated, tag = "78")]
     pub reserved_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NetworkAliases {
     /// Name of the network.
@@ -4016,7 +4369,8 @@ pub struct NetworkMember {
     pub ipv6: bool,
 }
 /// A node's end of the tunnel, as its agent reports it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NetworkStatus {
     /// The public X25519 key.
@@ -4038,7 +4392,8 @@ pub struct NetworkStatus {
     #[prost(bool, tag = "6")]
     pub ipv6: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServicePair {
     /// ID of the client's service.
@@ -4103,7 +4458,10 @@ pub struct Node {
     pub description: ::core::option::Option<NodeDescription>,
     /// Labels set through the API. They override agent labels with the same name.
     #[prost(map = "string, string", tag = "3")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// The scheduling availability, set with UpdateNode.
     #[prost(enumeration = "Availability", tag = "4")]
     pub availability: i32,
@@ -4170,7 +4528,8 @@ pub struct NodeData {
     pub need: i32,
 }
 /// A volume in a node's container engine.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LocalVolume {
     /// The volume's name in the container engine.
@@ -4187,7 +4546,8 @@ pub struct LocalVolume {
     pub handover: ::prost::alloc::string::String,
 }
 /// The machine's properties, as reported by the agent.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeDescription {
     /// Unique in the cluster.
@@ -4198,7 +4558,10 @@ pub struct NodeDescription {
     pub address: ::prost::alloc::string::String,
     /// Labels from the agent's flags.
     #[prost(map = "string, string", tag = "3")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Total resources of the machine.
     #[prost(message, optional, tag = "4")]
     pub capacity: ::core::option::Option<Resources>,
@@ -4236,7 +4599,8 @@ pub struct GetNodeRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetNodeResponse {
     /// The node, including its local volumes.
@@ -4255,7 +4619,8 @@ pub struct ListNodesRequest {
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNodesResponse {
     /// Sorted by ID.
@@ -4268,10 +4633,12 @@ pub struct ListNodesResponse {
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNodeConditionsRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNodeConditionsResponse {
     /// Sorted by node ID. A node has at most one condition of each type.
@@ -4286,10 +4653,14 @@ pub struct ListNodeConditionsResponse {
     /// What carries each node's traffic to other nodes, by node ID: `wireguard` (in the kernel), `wireguard-go` or `vxlan`.
     /// Omits nodes without a tunnel.
     #[prost(map = "string, string", tag = "57")]
-    pub tunnels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub tunnels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// A problem of a node that sends heartbeats. Conditions do not affect scheduling.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeCondition {
     /// ID of the node.
@@ -4337,21 +4708,27 @@ pub struct UpdateNodeRequest {
     pub drain_within: ::core::option::Option<::prost_types::Duration>,
 }
 /// Labels of a node.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeLabels {
     /// Names and values.
     #[prost(map = "string, string", tag = "1")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateNodeResponse {
     /// The state after the call or, with validate_only, the state that would result.
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<Node>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteNodeRequest {
     /// ID or name.
@@ -4372,10 +4749,12 @@ pub struct DeleteNodeRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteNodeResponse {}
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchNodesRequest {
     /// Resume after this revision; 0 starts with a snapshot.
@@ -4408,7 +4787,8 @@ pub mod watch_nodes_response {
     }
 }
 /// All nodes changed by one revision.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeChanges {
     /// Pass this revision as after_revision to resume the watch.
@@ -4587,9 +4967,15 @@ impl Liveness {
 }
 /// Generated client implementations.
 pub mod node_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages nodes, the machines that run an agent. Nodes register themselves.
     #[derive(Debug, Clone)]
     pub struct NodeServiceClient<T> {
@@ -4610,18 +4996,22 @@ pub mod node_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> NodeServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> NodeServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             NodeServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4660,69 +5050,82 @@ pub mod node_service_client {
         pub async fn get_node(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetNodeResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::GetNodeResponse>,
+            tonic::Status,
+        > {
             crate::unary::call(&mut self.inner, "/skein.v1.NodeService/GetNode", request.into_request()).await
         }
         /// Lists nodes, sorted by ID.
         pub async fn list_nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNodesResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/ListNodes", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/ListNodes", request.into_request()).await
         }
         /// Lists the problems of connected nodes, such as an address that other nodes cannot reach. Served from the leader's
         /// memory: a new leader detects them again within a few heartbeats.
         pub async fn list_node_conditions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNodeConditionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNodeConditionsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.NodeService/ListNodeConditions",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodeConditionsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/ListNodeConditions", request.into_request()).await
         }
         /// Sets a node's availability (active, paused or drained) and labels.
         pub async fn update_node(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateNodeResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/UpdateNode", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateNodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/UpdateNode", request.into_request()).await
         }
         /// Makes a node fail /ready until it is activated. It keeps serving the traffic that still arrives.
         pub async fn leave_traffic(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveTrafficRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaveTrafficResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/LeaveTraffic", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::LeaveTrafficResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/LeaveTraffic", request.into_request()).await
         }
         /// Queues machines to be rebooted one at a time. Node.maintenance shows the progress.
         pub async fn reboot_nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::RebootNodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::RebootNodesResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/RebootNodes", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::RebootNodesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/RebootNodes", request.into_request()).await
         }
         /// Cancels reboots, and restores the availability of their nodes. A shutdown that has begun continues.
         pub async fn cancel_reboots(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelRebootsRequest>,
-        ) -> std::result::Result<tonic::Response<super::CancelRebootsResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/CancelReboots", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::CancelRebootsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/CancelReboots", request.into_request()).await
         }
         /// Removes a node. Unless force is set, fails with FAILED_PRECONDITION if the node is up or has instances.
         pub async fn delete_node(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteNodeResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/DeleteNode", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteNodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/DeleteNode", request.into_request()).await
         }
         /// Streams changes to nodes; see api.proto for the protocol.
         pub async fn watch_nodes(
@@ -4735,18 +5138,31 @@ pub mod node_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.NodeService/WatchNodes");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.NodeService/WatchNodes",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.NodeService", "WatchNodes"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.NodeService", "WatchNodes"));
             self.inner.server_streaming(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
 pub mod node_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NodeServiceServer.
     #[async_trait]
@@ -4760,42 +5176,64 @@ pub mod node_service_server {
         async fn list_nodes(
             &self,
             request: tonic::Request<super::ListNodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNodesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodesResponse>,
+            tonic::Status,
+        >;
         /// Lists the problems of connected nodes, such as an address that other nodes cannot reach. Served from the leader's
         /// memory: a new leader detects them again within a few heartbeats.
         async fn list_node_conditions(
             &self,
             request: tonic::Request<super::ListNodeConditionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNodeConditionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodeConditionsResponse>,
+            tonic::Status,
+        >;
         /// Sets a node's availability (active, paused or drained) and labels.
         async fn update_node(
             &self,
             request: tonic::Request<super::UpdateNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateNodeResponse>,
+            tonic::Status,
+        >;
         /// Makes a node fail /ready until it is activated. It keeps serving the traffic that still arrives.
         async fn leave_traffic(
             &self,
             request: tonic::Request<super::LeaveTrafficRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaveTrafficResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LeaveTrafficResponse>,
+            tonic::Status,
+        >;
         /// Queues machines to be rebooted one at a time. Node.maintenance shows the progress.
         async fn reboot_nodes(
             &self,
             request: tonic::Request<super::RebootNodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::RebootNodesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RebootNodesResponse>,
+            tonic::Status,
+        >;
         /// Cancels reboots, and restores the availability of their nodes. A shutdown that has begun continues.
         async fn cancel_reboots(
             &self,
             request: tonic::Request<super::CancelRebootsRequest>,
-        ) -> std::result::Result<tonic::Response<super::CancelRebootsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CancelRebootsResponse>,
+            tonic::Status,
+        >;
         /// Removes a node. Unless force is set, fails with FAILED_PRECONDITION if the node is up or has instances.
         async fn delete_node(
             &self,
             request: tonic::Request<super::DeleteNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteNodeResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the WatchNodes method.
         type WatchNodesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchNodesResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams changes to nodes; see api.proto for the protocol.
         async fn watch_nodes(
@@ -4825,7 +5263,10 @@ pub mod node_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -4869,7 +5310,10 @@ pub mod node_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -4880,41 +5324,51 @@ pub mod node_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.NodeService/GetNode" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_node(it, req))),
-                "/skein.v1.NodeService/ListNodes" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_nodes(it, req))),
-                "/skein.v1.NodeService/ListNodeConditions" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_node_conditions(it, req)),
-                ),
-                "/skein.v1.NodeService/UpdateNode" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_node(it, req))),
-                "/skein.v1.NodeService/LeaveTraffic" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::leave_traffic(it, req)),
-                ),
-                "/skein.v1.NodeService/RebootNodes" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::reboot_nodes(it, req))),
-                "/skein.v1.NodeService/CancelReboots" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::cancel_reboots(it, req)),
-                ),
-                "/skein.v1.NodeService/DeleteNode" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_node(it, req))),
+                "/skein.v1.NodeService/GetNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_node(it, req)))
+                }
+                "/skein.v1.NodeService/ListNodes" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_nodes(it, req)))
+                }
+                "/skein.v1.NodeService/ListNodeConditions" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_node_conditions(it, req)))
+                }
+                "/skein.v1.NodeService/UpdateNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_node(it, req)))
+                }
+                "/skein.v1.NodeService/LeaveTraffic" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::leave_traffic(it, req)))
+                }
+                "/skein.v1.NodeService/RebootNodes" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::reboot_nodes(it, req)))
+                }
+                "/skein.v1.NodeService/CancelReboots" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::cancel_reboots(it, req)))
+                }
+                "/skein.v1.NodeService/DeleteNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_node(it, req)))
+                }
                 "/skein.v1.NodeService/WatchNodes" => {
                     #[allow(non_camel_case_types)]
                     struct WatchNodesSvc<T: NodeService>(pub Arc<T>);
-                    impl<T: NodeService> tonic::server::ServerStreamingService<super::WatchNodesRequest> for WatchNodesSvc<T> {
+                    impl<
+                        T: NodeService,
+                    > tonic::server::ServerStreamingService<super::WatchNodesRequest>
+                    for WatchNodesSvc<T> {
                         type Response = super::WatchNodesResponse;
                         type ResponseStream = T::WatchNodesStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchNodesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as NodeService>::watch_nodes(&inner, request).await };
+                            let fut = async move {
+                                <T as NodeService>::watch_nodes(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4940,13 +5394,25 @@ pub mod node_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -5039,7 +5505,8 @@ pub struct AutoscalePolicy {
     pub forecast: ::core::option::Option<ForecastPolicy>,
 }
 /// Target values for metrics. Each target that is set produces a proposed number of instances.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscaleTargets {
     /// Average CPU usage as a percentage of the reservation, or of the limit if there is no reservation.
@@ -5107,7 +5574,8 @@ pub mod external_target {
     }
 }
 /// An instant query that returns a single number: a scalar or a vector with one sample.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PrometheusSource {
     /// Server URL, such as <http://prometheus:9090.> Required.
@@ -5118,7 +5586,8 @@ pub struct PrometheusSource {
     pub query: ::prost::alloc::string::String,
 }
 /// An HTTP GET request that returns JSON.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JsonSource {
     /// Required.
@@ -5128,7 +5597,8 @@ pub struct JsonSource {
     #[prost(string, tag = "2")]
     pub pointer: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GrpcSource {
     /// HOST:PORT of a plaintext gRPC server. Required.
@@ -5176,7 +5646,8 @@ pub mod rate_policy {
     }
 }
 /// Raises the minimum number of instances for a set duration each time the cron expression matches.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScheduledFloor {
     /// A cron expression, such as "0 8 * * mon-fri". Required.
@@ -5194,7 +5665,8 @@ pub struct ScheduledFloor {
 }
 /// A forecast can only increase the number of instances. It is used only while it outperforms two naive forecasts: the
 /// current value and the previous day's value.
-#[derive(Debug, Clone, Copy, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ForecastPolicy {
     /// Probability, from 0 to 1, that demand stays below the forecast. Default: 0.55; the headroom above the target covers
@@ -5208,14 +5680,16 @@ pub struct ForecastPolicy {
     #[prost(bool, tag = "3")]
     pub only: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscaleStatusRequest {
     /// Name or ID of a service. If empty, returns all services with a policy.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscaleStatusResponse {
     /// Sorted by name.
@@ -5272,7 +5746,8 @@ pub struct AutoscaleStatus {
     #[prost(message, repeated, tag = "15")]
     pub recent: ::prost::alloc::vec::Vec<AutoscalePoint>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ManualFloor {
     /// The autoscaler does not scale below this number.
@@ -5283,7 +5758,8 @@ pub struct ManualFloor {
     pub until: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// The number of instances that will be needed at a future time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ForeseenNeed {
     /// Number of instances that the forecast requires.
@@ -5294,7 +5770,8 @@ pub struct ForeseenNeed {
     pub at: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// Data for one minute.
-#[derive(Debug, Clone, Copy, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscalePoint {
     /// Start of the minute.
@@ -5314,7 +5791,8 @@ pub struct AutoscalePoint {
     pub foreseen: ::core::option::Option<f64>,
 }
 /// A scaling decision and its inputs.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AutoscaleDecision {
     /// When the decision was made, by the leader's clock.
@@ -5363,7 +5841,8 @@ pub struct ListDecisionsRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListDecisionsResponse {
     /// Latest first.
@@ -5373,7 +5852,8 @@ pub struct ListDecisionsResponse {
     #[prost(message, repeated, tag = "2")]
     pub demand: ::prost::alloc::vec::Vec<DemandSample>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExplainAutoscaleRequest {
     /// Name or ID. Required.
@@ -5383,7 +5863,8 @@ pub struct ExplainAutoscaleRequest {
     #[prost(bool, tag = "2")]
     pub last_change: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExplainAutoscaleResponse {
     /// The decision being explained.
@@ -5393,7 +5874,8 @@ pub struct ExplainAutoscaleResponse {
     #[prost(string, repeated, tag = "2")]
     pub sentences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EvaluateRequest {
     /// Required.
@@ -5463,7 +5945,8 @@ pub struct InstanceSample {
     pub memory_reserved_bytes: ::core::option::Option<f64>,
 }
 /// A single metric value.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MetricSample {
     /// cpu (millicores), memory (bytes), requests (per second), in_flight, latency_p95 (milliseconds), load (requests per
@@ -5483,7 +5966,8 @@ pub struct MetricSample {
     #[prost(double, optional, tag = "5")]
     pub recent: ::core::option::Option<f64>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PastWish {
     /// When the recommendation was made. Required.
@@ -5493,7 +5977,8 @@ pub struct PastWish {
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PastChange {
     /// When the change was made. Required.
@@ -5503,7 +5988,8 @@ pub struct PastChange {
     #[prost(sint64, tag = "2")]
     pub by: i64,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BurstState {
     /// When the short window was last above the threshold.
@@ -5513,7 +5999,8 @@ pub struct BurstState {
     #[prost(uint32, tag = "2")]
     pub most: u32,
 }
-#[derive(Debug, Clone, Copy, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DemandSample {
     /// The time of the sample. Samples must be evenly spaced. Required.
@@ -5523,7 +6010,8 @@ pub struct DemandSample {
     #[prost(double, tag = "2")]
     pub instances: f64,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EvaluateResponse {
     /// Desired number of instances.
@@ -5553,7 +6041,8 @@ pub struct EvaluateResponse {
     pub alternatives: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The number of instances proposed by one metric or by its forecast.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MetricProposal {
     /// cpu, memory, requests, in_flight, latency_p95, load, or the name of an external target.
@@ -5593,7 +6082,8 @@ pub struct MetricProposal {
     #[prost(double, tag = "12")]
     pub error_percent: f64,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AppliedLimit {
     /// Unserved, Activation, Burst, UpWindow, DownWindow, Streams, Cooldown, UpRate, DownRate, AtMin or AtMax.
@@ -5758,9 +6248,15 @@ impl SampleState {
 }
 /// Generated client implementations.
 pub mod autoscale_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Reports and evaluates autoscaler decisions.
     #[derive(Debug, Clone)]
     pub struct AutoscaleServiceClient<T> {
@@ -5789,13 +6285,14 @@ pub mod autoscale_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AutoscaleServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -5835,45 +6332,55 @@ pub mod autoscale_service_client {
         pub async fn evaluate(
             &mut self,
             request: impl tonic::IntoRequest<super::EvaluateRequest>,
-        ) -> std::result::Result<tonic::Response<super::EvaluateResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Evaluate", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::EvaluateResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Evaluate", request.into_request()).await
         }
         /// Returns the autoscaling status of services with a policy, as measured by the leader. Fails with NOT_FOUND if the
         /// specified service does not exist, or with FAILED_PRECONDITION if it has no policy.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::AutoscaleStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::AutoscaleStatusResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Status", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::AutoscaleStatusResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Status", request.into_request()).await
         }
         /// Lists the decisions that scaled a service or in which a metric became unavailable or available again. Served by any
         /// master.
         pub async fn list_decisions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListDecisionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListDecisionsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.AutoscaleService/ListDecisions",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListDecisionsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/ListDecisions", request.into_request()).await
         }
         /// Explains in prose the current decision for a service, or the last decision that changed something.
         pub async fn explain(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainAutoscaleRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplainAutoscaleResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Explain", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainAutoscaleResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AutoscaleService/Explain", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod autoscale_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AutoscaleServiceServer.
     #[async_trait]
@@ -5883,24 +6390,36 @@ pub mod autoscale_service_server {
         async fn evaluate(
             &self,
             request: tonic::Request<super::EvaluateRequest>,
-        ) -> std::result::Result<tonic::Response<super::EvaluateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::EvaluateResponse>,
+            tonic::Status,
+        >;
         /// Returns the autoscaling status of services with a policy, as measured by the leader. Fails with NOT_FOUND if the
         /// specified service does not exist, or with FAILED_PRECONDITION if it has no policy.
         async fn status(
             &self,
             request: tonic::Request<super::AutoscaleStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::AutoscaleStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AutoscaleStatusResponse>,
+            tonic::Status,
+        >;
         /// Lists the decisions that scaled a service or in which a metric became unavailable or available again. Served by any
         /// master.
         async fn list_decisions(
             &self,
             request: tonic::Request<super::ListDecisionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListDecisionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListDecisionsResponse>,
+            tonic::Status,
+        >;
         /// Explains in prose the current decision for a service, or the last decision that changed something.
         async fn explain(
             &self,
             request: tonic::Request<super::ExplainAutoscaleRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplainAutoscaleResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainAutoscaleResponse>,
+            tonic::Status,
+        >;
     }
     /// Reports and evaluates autoscaler decisions.
     #[derive(Debug)]
@@ -5924,7 +6443,10 @@ pub mod autoscale_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -5968,7 +6490,10 @@ pub mod autoscale_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -5979,25 +6504,37 @@ pub mod autoscale_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.AutoscaleService/Evaluate" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::evaluate(it, req))),
+                "/skein.v1.AutoscaleService/Evaluate" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::evaluate(it, req)))
+                }
                 "/skein.v1.AutoscaleService/Status" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::status(it, req)))
                 }
-                "/skein.v1.AutoscaleService/ListDecisions" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_decisions(it, req)),
-                ),
+                "/skein.v1.AutoscaleService/ListDecisions" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_decisions(it, req)))
+                }
                 "/skein.v1.AutoscaleService/Explain" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::explain(it, req)))
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -6096,9 +6633,14 @@ pub struct VolumeTask {
     pub homes: ::prost::alloc::vec::Vec<HomeVolume>,
     /// The directories of the replicated volumes whose primary is the node, by their names. They hide the engine's volumes.
     #[prost(map = "string, string", tag = "30")]
-    pub replicated_paths:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
-    #[prost(oneof = "volume_task::Task", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    pub replicated_paths: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(
+        oneof = "volume_task::Task",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+    )]
     pub task: ::core::option::Option<volume_task::Task>,
 }
 /// Nested message and enum types in `VolumeTask`.
@@ -6150,7 +6692,8 @@ pub mod volume_task {
     }
 }
 /// A writable path at a project's home.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HomeVolume {
     /// The name under which it is listed and backed up.
@@ -6170,7 +6713,8 @@ pub struct HomeVolume {
     pub is_host_path: bool,
 }
 /// A repository in restic format.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeRepository {
     /// `cluster`, the absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX.
@@ -6183,7 +6727,8 @@ pub struct VolumeRepository {
     #[prost(message, optional, tag = "3")]
     pub s3: ::core::option::Option<S3Access>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct S3Access {
     /// S3 endpoint URL. Default: the AWS endpoint.
@@ -6203,11 +6748,13 @@ pub struct S3Access {
     pub session_token: ::prost::alloc::string::String,
 }
 /// Creates the repository if it does not exist, and checks the password and write access.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct OpenVolumeRepository {}
 /// Selects the backups that belong to a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeBackupScope {
     /// ID of the cluster.
@@ -6219,7 +6766,8 @@ pub struct VolumeBackupScope {
     pub untagged_since: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// Checks that the repository has all the data of each backup, and reads a sample of each replica's latest backup.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VerifyVolumeBackups {
     /// Default: the agent's cluster.
@@ -6256,8 +6804,10 @@ pub struct BackUpVolumes {
     pub origins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Further Docker volumes, by the names that they get in the backup.
     #[prost(map = "string, string", tag = "12")]
-    pub anonymous_volumes:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub anonymous_volumes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// How the data is kept consistent during the backup. If unset, volumes are copied while in use. If the instance must
     /// be stopped, the masters stop it themselves.
     #[prost(oneof = "back_up_volumes::Consistency", tags = "5, 6, 7, 11")]
@@ -6286,17 +6836,20 @@ pub mod back_up_volumes {
     }
 }
 /// A command that runs in the container.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ContainerProgram {
     /// The executable followed by its arguments.
     #[prost(string, repeated, tag = "1")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PauseContainer {}
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StageVolumes {
     /// The longest freeze. Default: 5.
@@ -6304,7 +6857,8 @@ pub struct StageVolumes {
     pub max_pause_seconds: ::core::option::Option<u32>,
 }
 /// Restores a backup into volumes on the node. Existing volumes with the same names are moved aside first.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreVolumes {
     /// ID of the backup.
@@ -6336,7 +6890,8 @@ pub struct RestoreVolumes {
     pub only_missing: bool,
 }
 /// Lists the backups of one replica, or all backups.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumeBackups {
     /// If set, lists only this service's backups.
@@ -6347,7 +6902,8 @@ pub struct ListVolumeBackups {
     pub slot: ::core::option::Option<u32>,
 }
 /// Deletes backups outside the retention policy, leftovers from interrupted volume copies, and unreferenced data.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PruneVolumeBackups {
     /// Name of the service. If empty, no backups are deleted.
@@ -6375,7 +6931,8 @@ pub struct PruneVolumeBackups {
     #[prost(bool, tag = "8")]
     pub forget: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNodeVolumes {
     /// If set, lists only the volume with this name, even if Skein did not create it. Otherwise, lists all Skein volumes.
@@ -6388,7 +6945,8 @@ pub struct ListNodeVolumes {
     #[prost(bool, tag = "3")]
     pub omit_sizes: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SurveyNodeStorage {
     /// What to look for.
@@ -6399,7 +6957,8 @@ pub struct SurveyNodeStorage {
     pub checks_replication: bool,
 }
 /// Whether a node can hold replicated volumes.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReplicationSupport {
     /// A missing requirement and its remedy. Empty if there is none.
@@ -6410,7 +6969,8 @@ pub struct ReplicationSupport {
     pub free_mib: u64,
 }
 /// A volume or a host path that a service mounts.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StorageQuery {
     /// The name of a volume, or an absolute path on the node.
@@ -6427,7 +6987,8 @@ pub struct StorageQuery {
     pub service: ::prost::alloc::string::String,
 }
 /// What a node has for a StorageQuery.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FoundStorage {
     /// As in the query.
@@ -6448,8 +7009,10 @@ pub struct FoundStorage {
     pub compose_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// For a query with a service: the anonymous volumes with content of its first container, by their targets.
     #[prost(map = "string, string", tag = "6")]
-    pub compose_volumes:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub compose_volumes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Where the node stores it.
     #[prost(string, tag = "7")]
     pub path: ::prost::alloc::string::String,
@@ -6457,7 +7020,8 @@ pub struct FoundStorage {
     #[prost(string, tag = "8")]
     pub identity: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemoveNodeVolume {
     /// Name of the Docker volume. It must not be in use.
@@ -6469,7 +7033,8 @@ pub struct RemoveNodeVolume {
 }
 /// Saves a volume's contents in the repository for RestoreVolumeCopy. This is not a replica backup: it is not listed,
 /// and a later prune deletes it if DeleteVolumeCopy does not.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SaveVolumeCopy {
     /// Name of the Docker volume.
@@ -6480,7 +7045,8 @@ pub struct SaveVolumeCopy {
     pub while_used: bool,
 }
 /// Creates a volume from contents saved by SaveVolumeCopy. If the task fails, no volume is left behind.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreVolumeCopy {
     /// ID of the saved content.
@@ -6493,7 +7059,8 @@ pub struct RestoreVolumeCopy {
     #[prost(string, tag = "3")]
     pub volume: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteVolumeCopy {
     /// ID of the saved content. Replica backups are never deleted by this task.
@@ -6501,7 +7068,8 @@ pub struct DeleteVolumeCopy {
     pub backup_id: ::prost::alloc::string::String,
 }
 /// The progress of a task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeProgress {
     /// Bytes read or written so far.
@@ -6518,7 +7086,8 @@ pub struct VolumeProgress {
     pub elapsed: ::core::option::Option<::prost_types::Duration>,
 }
 /// The result of a successful task.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeTaskResult {
     /// The backups that the task created, restored, listed or sampled, latest first. For a prune of the repository in
@@ -6541,7 +7110,8 @@ pub struct VolumeTaskResult {
     #[prost(string, repeated, tag = "6")]
     pub unwritten_directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeBackup {
     /// The backup's ID in the repository: 64 hexadecimal digits.
@@ -6585,7 +7155,8 @@ pub struct VolumeBackup {
     pub pause: ::core::option::Option<::prost_types::Duration>,
 }
 /// A volume in a node's container engine.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeVolume {
     /// Unique on the node.
@@ -6614,7 +7185,8 @@ pub struct NodeVolume {
     pub left_behind: bool,
 }
 /// Streams volumes while they are in use, and then what has changed until their users have stopped.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SendVolumes {
     /// Names of the volumes.
@@ -6622,7 +7194,8 @@ pub struct SendVolumes {
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Creates volumes from the stream of SendVolumes. They change only once the stream is complete.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReceiveVolumes {
     /// Names of the volumes.
@@ -6633,7 +7206,8 @@ pub struct ReceiveVolumes {
     pub replaces: bool,
 }
 /// A service as stored by the cluster.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Service {
     /// Assigned by the cluster.
@@ -6808,7 +7382,10 @@ pub struct ServiceSpec {
     /// Labels. Those that start with skein. or io.skein. can change how Skein treats the service, so keep them when you
     /// replace this map.
     #[prost(map = "string, string", tag = "2")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// The container that each instance runs. Required.
     #[prost(message, optional, tag = "5")]
     pub container: ::core::option::Option<ContainerSpec>,
@@ -6919,7 +7496,8 @@ pub mod service_spec {
     }
 }
 /// Bounds for the reservations that Skein sets. Zero means no bound.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SizingPolicy {
     /// The smallest reservation.
@@ -6930,7 +7508,8 @@ pub struct SizingPolicy {
     pub max: ::core::option::Option<Resources>,
 }
 /// Which mounts do not bind a replica to its node, and how long the others do.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DataPolicy {
     /// Paths in the container whose mounts have the same content on every node.
@@ -6945,10 +7524,14 @@ pub struct DataPolicy {
     pub failover_after: ::core::option::Option<::prost_types::Duration>,
     /// By the name of a volume that the service mounts. A volume without an entry stays as it is.
     #[prost(map = "string, message", tag = "4")]
-    pub replication: ::std::collections::HashMap<::prost::alloc::string::String, VolumeReplication>,
+    pub replication: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        VolumeReplication,
+    >,
 }
 /// Requests two synchronous copies of a volume, on different nodes. This is a preview.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeReplication {
     /// If false, a replicated volume is converted to an ordinary one.
@@ -7015,7 +7598,8 @@ pub mod backup_policy {
     }
 }
 /// Conditions for restoring a replica from its latest backup on another node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeLossRestore {
     /// How long the node must have been down. Default: 10 minutes.
@@ -7027,7 +7611,8 @@ pub struct NodeLossRestore {
     pub max_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The backup retention policy. At least one field must be greater than 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BackupKeep {
     /// Number of most recent backups to keep.
@@ -7044,7 +7629,8 @@ pub struct BackupKeep {
     pub monthly: u32,
 }
 /// Dump and load commands, which run in the container.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BackupDump {
     /// Writes the backup to standard output. Required.
@@ -7054,16 +7640,19 @@ pub struct BackupDump {
     #[prost(string, repeated, tag = "2")]
     pub load: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StopInstance {}
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CopyUnpaused {}
 /// Routes requests to a service from a shared port that every node's load balancer listens on. If several routes match,
 /// the most specific host wins, then the longest path. Two services cannot have the same route, and a published port
 /// cannot be shared.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Route {
     /// A lowercase hostname without a port: shop.example, or *.example for any subdomain. If empty, matches every host.
@@ -7109,12 +7698,16 @@ pub struct RouteRules {
     pub strip_path: bool,
     /// Headers to set on requests. An empty value removes the header.
     #[prost(map = "string, string", tag = "8")]
-    pub request_headers:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub request_headers: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Headers to set on responses. An empty value removes the header.
     #[prost(map = "string, string", tag = "9")]
-    pub response_headers:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub response_headers: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Compresses text responses with gzip for clients that accept it.
     #[prost(bool, tag = "10")]
     pub compress: bool,
@@ -7136,7 +7729,8 @@ pub mod route_rules {
     }
 }
 /// A rate limit for each client address, on each node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RouteRateLimit {
     /// Number of requests in each period. Required.
@@ -7151,7 +7745,8 @@ pub struct RouteRateLimit {
 }
 /// A service that receives the headers of each request. Status 2xx admits the request. A redirect or a status 4xx is
 /// sent to the client instead.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ForwardAuth {
     /// Full name of the service. Required.
@@ -7169,7 +7764,8 @@ pub struct ForwardAuth {
 }
 /// TLS settings of a route. The certificate is selected by hostname (SNI). If no name matches, the first certificate is
 /// served.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RouteTls {
     /// A config that contains the PEM certificate followed by any intermediate certificates. Required without `acme`.
@@ -7186,7 +7782,8 @@ pub struct RouteTls {
     pub acme: ::core::option::Option<RouteAcme>,
 }
 /// Selects an automatic certificate.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RouteAcme {
     /// The thumbprint of the cluster's ACME account. Set only in messages to agents, which use it to respond to challenges.
@@ -7194,7 +7791,8 @@ pub struct RouteAcme {
     pub thumbprint: ::prost::alloc::string::String,
 }
 /// A reference to a config.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ConfigRef {
     /// Name of the config. It must exist, and it cannot be deleted while a service references it.
@@ -7236,7 +7834,8 @@ pub struct Schedule {
     pub keep_failed: ::core::option::Option<u32>,
 }
 /// The status of a job's schedule.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScheduleStatus {
     /// The next scheduled time. Unset while the schedule is suspended.
@@ -7296,7 +7895,8 @@ pub struct UpdatePolicy {
     pub explicit_monitor: bool,
 }
 /// Runs a given number of replicas on any eligible nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReplicatedMode {
     /// Default: 1. With 0, the service is stopped.
@@ -7304,11 +7904,13 @@ pub struct ReplicatedMode {
     pub replicas: ::core::option::Option<u32>,
 }
 /// Runs one instance on every eligible node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GlobalMode {}
 /// Runs a given number of slots, each until it exits with code 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JobMode {
     /// Number of slots to complete, at least 1. Default: 1.
@@ -7319,11 +7921,13 @@ pub struct JobMode {
     pub parallelism: u32,
 }
 /// Runs to completion once on every eligible node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GlobalJobMode {}
 /// When a job is considered failed and when it is deleted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct JobPolicy {
     /// The job fails if the number of failures, including in-place restarts, exceeds this limit. Default: 6.
@@ -7373,11 +7977,16 @@ pub struct ContainerSpec {
     /// Environment variables. Placeholders such as {{.Node.Hostname}}, {{.Task.Slot}} and {{.Service.Labels.tier}} are
     /// expanded for each instance in these values, in the hostname and in mount sources.
     #[prost(map = "string, string", tag = "4")]
-    pub environment:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub environment: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Docker labels for the container. The io.skein. prefix is reserved.
     #[prost(map = "string, string", tag = "5")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// user, uid, user:group or uid:gid. Default: the image's user.
     #[prost(string, tag = "6")]
     pub user: ::prost::alloc::string::String,
@@ -7434,7 +8043,10 @@ pub struct ContainerSpec {
     pub dns_options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Namespaced kernel parameters.
     #[prost(map = "string, string", tag = "24")]
-    pub sysctls: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub sysctls: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Resource limits for the container's processes.
     #[prost(message, repeated, tag = "25")]
     pub ulimits: ::prost::alloc::vec::Vec<Ulimit>,
@@ -7476,7 +8088,8 @@ pub struct ContainerSpec {
     pub options: ::core::option::Option<ContainerOptions>,
 }
 /// Less common settings of a container.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ContainerOptions {
     /// Multiplies the CPU weight that follows from the reservation. Default: 1,024, which changes nothing.
@@ -7514,7 +8127,8 @@ pub struct ContainerOptions {
     pub processes_of: ::prost::alloc::string::String,
 }
 /// A Docker logging driver. Logs are read from the data that Docker keeps locally, so no logs are available with `none`.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Logging {
     /// Default: json-file.
@@ -7522,11 +8136,15 @@ pub struct Logging {
     pub driver: ::prost::alloc::string::String,
     /// Driver options, such as max-size.
     #[prost(map = "string, string", tag = "2")]
-    pub options: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub options: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// Probes that the agent runs against a running container. An instance is Ready once the startup probe has passed and
 /// while the readiness probe and Docker's health check, if any, pass.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Probes {
     /// Must pass once before the other probes start. If it exhausts its retries, the attempt fails and the restart policy
@@ -7587,7 +8205,8 @@ pub mod probe {
     }
 }
 /// An HTTP GET request. A status from 200 to 399 passes, and redirects are not followed.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HttpProbe {
     /// The container port. Required.
@@ -7598,10 +8217,14 @@ pub struct HttpProbe {
     pub path: ::prost::alloc::string::String,
     /// Request headers, which can include Host.
     #[prost(map = "string, string", tag = "3")]
-    pub headers: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub headers: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// Passes if a TCP connection can be opened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TcpProbe {
     /// The container port. Required.
@@ -7609,7 +8232,8 @@ pub struct TcpProbe {
     pub port: u32,
 }
 /// Passes if grpc.health.v1.Health/Check returns SERVING.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GrpcProbe {
     /// The container port. Required.
@@ -7620,7 +8244,8 @@ pub struct GrpcProbe {
     pub service: ::prost::alloc::string::String,
 }
 /// A config mounted into the container as a read-only file.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ConfigMount {
     /// Name of the config. It must exist, and it cannot be deleted while a service references it.
@@ -7650,7 +8275,8 @@ pub struct ConfigMount {
     pub secret: bool,
 }
 /// A resource limit for the container's processes; see setrlimit(2).
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Ulimit {
     /// nofile, nproc, core, ...
@@ -7683,7 +8309,8 @@ pub struct Mount {
     pub options: ::core::option::Option<MountOptions>,
 }
 /// Options specific to a mount type.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MountOptions {
     /// For bind mounts: private, rprivate, shared, rshared, slave or rslave. Default: rprivate.
@@ -7700,11 +8327,16 @@ pub struct MountOptions {
     pub driver: ::prost::alloc::string::String,
     /// For volumes: driver options used when the volume is created.
     #[prost(map = "string, string", tag = "5")]
-    pub driver_options:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub driver_options: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// For volumes: labels set when the volume is created.
     #[prost(map = "string, string", tag = "6")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// For tmpfs: the size. Default: half of the node's memory.
     #[prost(uint64, tag = "7")]
     pub size_bytes: u64,
@@ -7727,7 +8359,8 @@ pub struct MountOptions {
     pub home: ::core::option::Option<HomePath>,
 }
 /// Where a path of a Compose project is at its home.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HomePath {
     /// The home.
@@ -7782,7 +8415,8 @@ pub mod healthcheck {
     }
 }
 /// Settings that remove part of a container's isolation from its node.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HostAccess {
     /// Grants all capabilities and devices, and disables seccomp, AppArmor and SELinux confinement.
@@ -7802,7 +8436,8 @@ pub struct HostAccess {
     pub security_options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A device file of the node that a container can use.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HostDevice {
     /// Absolute path on the node.
@@ -7816,7 +8451,8 @@ pub struct HostDevice {
     pub permissions: ::prost::alloc::string::String,
 }
 /// A command, and how its process differs from the service's.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ProcessOverrides {
     /// The command and its arguments, not interpreted by a shell.
@@ -7830,11 +8466,14 @@ pub struct ProcessOverrides {
     pub working_dir: ::prost::alloc::string::String,
     /// Variables to add to the service's environment.
     #[prost(map = "string, string", tag = "4")]
-    pub environment:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub environment: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// A command that must succeed before a generation starts. It runs again if its node is lost.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PreStartStep {
     /// Default: the service's image. Another image runs as its own user by default.
@@ -7845,7 +8484,8 @@ pub struct PreStartStep {
     pub process: ::core::option::Option<ProcessOverrides>,
 }
 /// Identifies the pre_start step that a job runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PreStartRun {
     /// The generation of the job's owner.
@@ -7856,7 +8496,8 @@ pub struct PreStartRun {
     pub step: u32,
 }
 /// A command with arguments.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CommandLine {
     /// The executable followed by its arguments. Must not be empty.
@@ -7864,7 +8505,8 @@ pub struct CommandLine {
     pub words: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Resource reservations and limits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ResourceRequirements {
     /// Resources that the scheduler reserves on the node.
@@ -7928,7 +8570,8 @@ pub struct ServiceNetworking {
     #[prost(bool, tag = "5")]
     pub ipv6: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NetworkAttachment {
     /// The network's name in the cluster, such as shop_backend.
@@ -7961,7 +8604,8 @@ pub struct PortSpec {
     #[prost(enumeration = "PublishMode", tag = "4")]
     pub mode: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateServiceRequest {
     /// Required.
@@ -7978,7 +8622,8 @@ pub struct CreateServiceRequest {
     #[prost(bool, tag = "4")]
     pub accept_storage_change: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateServiceResponse {
     /// The created service. It has no ID if validate_only is set.
@@ -7998,7 +8643,8 @@ pub struct GetServiceRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetServiceResponse {
     /// The service's current state.
@@ -8019,12 +8665,16 @@ pub struct ListServicesRequest {
     pub consistency: i32,
     /// Lists only services that have all of these labels. An empty value matches any value.
     #[prost(map = "string, string", tag = "4")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// If set, lists only the runs of the job with this ID or name. Otherwise, lists all services, including runs.
     #[prost(string, tag = "20")]
     pub runs_of: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListServicesResponse {
     /// Sorted by ID.
@@ -8037,7 +8687,8 @@ pub struct ListServicesResponse {
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateServiceRequest {
     /// ID or name.
@@ -8065,7 +8716,8 @@ pub struct UpdateServiceRequest {
     #[prost(bool, tag = "7")]
     pub accept_storage_change: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateServiceResponse {
     /// The state after the call or, with validate_only, the state that would result.
@@ -8076,7 +8728,8 @@ pub struct UpdateServiceResponse {
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ApplyServiceRequest {
     /// The name in the spec determines whether this is a create or an update. Required.
@@ -8109,7 +8762,8 @@ pub struct ApplyServiceResponse {
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScaleServiceRequest {
     /// ID or name.
@@ -8132,7 +8786,8 @@ pub struct ScaleServiceRequest {
     #[prost(bool, tag = "6")]
     pub accept_storage_change: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScaleServiceResponse {
     /// The state after the call or, with validate_only, the state that would result.
@@ -8164,14 +8819,16 @@ pub struct ControlRolloutRequest {
     #[prost(bool, tag = "7")]
     pub accept_storage_change: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ControlRolloutResponse {
     /// The state after the call or, with validate_only, the state that would result.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RunJobRequest {
     /// ID or name.
@@ -8191,14 +8848,16 @@ pub struct RunJobRequest {
     #[prost(bool, tag = "5")]
     pub accept_storage_change: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RunJobResponse {
     /// The run: a separate service for a scheduled job, otherwise the job itself.
     #[prost(message, optional, tag = "1")]
     pub run: ::core::option::Option<Service>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RunOneOffRequest {
     /// ID or name. Must be empty if spec is set.
@@ -8242,7 +8901,8 @@ pub struct RunOneOffRequest {
     #[prost(string, repeated, tag = "12")]
     pub external_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RunOneOffResponse {
     /// The job that runs the command.
@@ -8271,7 +8931,8 @@ pub struct ControlScheduleRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ControlScheduleResponse {
     /// The state after the call or, with validate_only, the state that would result.
@@ -8287,7 +8948,8 @@ pub struct ListServiceGenerationsRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListServiceGenerationsResponse {
     /// The current generation, followed by the retained ones, latest first; at most 11.
@@ -8295,7 +8957,8 @@ pub struct ListServiceGenerationsResponse {
     pub generations: ::prost::alloc::vec::Vec<ServiceGeneration>,
 }
 /// A current or previous spec of a service.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceGeneration {
     /// Version of the spec, which ControlRollout can roll back to.
@@ -8317,7 +8980,8 @@ pub struct ServiceGeneration {
     #[prost(bool, tag = "6")]
     pub incomplete: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestartInstanceRequest {
     /// ID or name of the service.
@@ -8334,14 +8998,16 @@ pub struct RestartInstanceRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestartInstanceResponse {
     /// The service of the instance.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteServiceRequest {
     /// ID or name.
@@ -8358,14 +9024,16 @@ pub struct DeleteServiceRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteServiceResponse {
     /// The service, with `deleting` set.
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchServicesRequest {
     /// Resume after this revision; 0 starts with a snapshot.
@@ -8381,7 +9049,10 @@ pub struct WatchServicesRequest {
     /// Watches only services that have all of these labels. An empty value matches any value. A changed service that does
     /// not match is sent as CHANGE_TYPE_DELETED, because it may have matched before.
     #[prost(map = "string, string", tag = "4")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchServicesResponse {
@@ -8409,7 +9080,8 @@ pub mod watch_services_response {
     }
 }
 /// All services changed by one revision.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceChanges {
     /// Pass this revision as after_revision to resume the watch.
@@ -8428,7 +9100,8 @@ pub struct ServiceChange {
     #[prost(message, optional, tag = "2")]
     pub service: ::core::option::Option<Service>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PlanServicesRequest {
     /// The specs, as they would be passed to ApplyService.
@@ -8441,7 +9114,8 @@ pub struct PlanServicesRequest {
     #[prost(string, tag = "3")]
     pub plan_etag: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PlanServicesResponse {
     /// Slots that change, in this order: created, replaced, preempted, removed, pending.
@@ -8452,7 +9126,10 @@ pub struct PlanServicesResponse {
     pub plan_etag: ::prost::alloc::string::String,
     /// Etags for conditional writes, keyed by name, for the specs whose service exists.
     #[prost(map = "string, string", tag = "3")]
-    pub etags: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub etags: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// The planned change for one slot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8699,7 +9376,9 @@ impl DependencyCondition {
             "DEPENDENCY_CONDITION_UNSPECIFIED" => Some(Self::Unspecified),
             "DEPENDENCY_CONDITION_STARTED" => Some(Self::Started),
             "DEPENDENCY_CONDITION_HEALTHY" => Some(Self::Healthy),
-            "DEPENDENCY_CONDITION_COMPLETED_SUCCESSFULLY" => Some(Self::CompletedSuccessfully),
+            "DEPENDENCY_CONDITION_COMPLETED_SUCCESSFULLY" => {
+                Some(Self::CompletedSuccessfully)
+            }
             _ => None,
         }
     }
@@ -9176,9 +9855,15 @@ impl PlannedChange {
 }
 /// Generated client implementations.
 pub mod service_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages services, the workloads that users want to run.
     #[derive(Debug, Clone)]
     pub struct ServiceServiceClient<T> {
@@ -9199,18 +9884,22 @@ pub mod service_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ServiceServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ServiceServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ServiceServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -9249,122 +9938,105 @@ pub mod service_service_client {
         pub async fn create_service(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateServiceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/CreateService",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::CreateServiceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/CreateService", request.into_request()).await
         }
         /// Returns a service by ID or name. Fails with NOT_FOUND if it does not exist.
         pub async fn get_service(
             &mut self,
             request: impl tonic::IntoRequest<super::GetServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetServiceResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/GetService", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetServiceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/GetService", request.into_request()).await
         }
         /// Lists services, sorted by ID.
         pub async fn list_services(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServicesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListServicesResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/ListServices",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListServicesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ListServices", request.into_request()).await
         }
         /// Replaces the spec of an existing service, or only the fields in update_mask. The name and the kind of mode are
         /// immutable. An identical spec has no effect.
         pub async fn update_service(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateServiceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/UpdateService",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateServiceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/UpdateService", request.into_request()).await
         }
         /// Creates the service named in the spec, or updates it if it exists.
         pub async fn apply_service(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApplyServiceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/ApplyService",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyServiceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ApplyService", request.into_request()).await
         }
         /// Returns the cluster-wide effect on instances of applying and removing the given services. Runs the real planner and
         /// scheduler on a copy of the state, and has no side effects.
         pub async fn plan_services(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanServicesRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanServicesResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/PlanServices",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::PlanServicesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/PlanServices", request.into_request()).await
         }
         /// Sets the number of replicas. Fails with FAILED_PRECONDITION for a global service.
         pub async fn scale_service(
             &mut self,
             request: impl tonic::IntoRequest<super::ScaleServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScaleServiceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/ScaleService",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ScaleServiceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ScaleService", request.into_request()).await
         }
         /// Stops all instances gracefully, then deletes the service. Returns immediately; watch or poll the service to see
         /// when it is gone.
         pub async fn delete_service(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteServiceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/DeleteService",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteServiceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/DeleteService", request.into_request()).await
         }
         /// Pauses, resumes, promotes or rolls back a service's rollout. Fails with FAILED_PRECONDITION if no rollout is in
         /// progress or there is nothing to roll back to.
         pub async fn control_rollout(
             &mut self,
             request: impl tonic::IntoRequest<super::ControlRolloutRequest>,
-        ) -> std::result::Result<tonic::Response<super::ControlRolloutResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/ControlRollout",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ControlRolloutResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ControlRollout", request.into_request()).await
         }
         /// Lists the current spec, followed by the specs available for rollback, latest first.
         pub async fn list_service_generations(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServiceGenerationsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListServiceGenerationsResponse>, tonic::Status>
-        {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/ListServiceGenerations",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListServiceGenerationsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ListServiceGenerations", request.into_request()).await
         }
         /// Runs a job now, regardless of its schedule and concurrency policy. A job without a schedule is rerun. Fails with
         /// FAILED_PRECONDITION if such a job is still running, or if the service is not a job.
@@ -9372,43 +10044,40 @@ pub mod service_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RunJobRequest>,
         ) -> std::result::Result<tonic::Response<super::RunJobResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/RunJob", request.into_request())
-                .await
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/RunJob", request.into_request()).await
         }
         /// Runs a command in a new container with the service's image, environment, secrets, volumes and networks. The command
         /// is a separate job, which is deleted an hour after it finishes. Requires the same permission as Exec.
         pub async fn run_one_off(
             &mut self,
             request: impl tonic::IntoRequest<super::RunOneOffRequest>,
-        ) -> std::result::Result<tonic::Response<super::RunOneOffResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/RunOneOff", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::RunOneOffResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/RunOneOff", request.into_request()).await
         }
         /// Suspends or resumes a job's schedule. Runs in progress continue, and runs that fall due during the suspension are
         /// skipped.
         pub async fn control_schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::ControlScheduleRequest>,
-        ) -> std::result::Result<tonic::Response<super::ControlScheduleResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/ControlSchedule",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ControlScheduleResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/ControlSchedule", request.into_request()).await
         }
         /// Stops one instance and starts a new one in its slot, regardless of the update policy and the disruption budget.
         /// Fails with FAILED_PRECONDITION if it belongs to a job, has no node, or is already being replaced.
         pub async fn restart_instance(
             &mut self,
             request: impl tonic::IntoRequest<super::RestartInstanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestartInstanceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ServiceService/RestartInstance",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::RestartInstanceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/RestartInstance", request.into_request()).await
         }
         /// Streams changes to services; see api.proto for the protocol.
         pub async fn watch_services(
@@ -9421,18 +10090,31 @@ pub mod service_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.ServiceService/WatchServices");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.ServiceService/WatchServices",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.ServiceService", "WatchServices"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.ServiceService", "WatchServices"));
             self.inner.server_streaming(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
 pub mod service_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ServiceServiceServer.
     #[async_trait]
@@ -9441,56 +10123,86 @@ pub mod service_service_server {
         async fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateServiceResponse>,
+            tonic::Status,
+        >;
         /// Returns a service by ID or name. Fails with NOT_FOUND if it does not exist.
         async fn get_service(
             &self,
             request: tonic::Request<super::GetServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetServiceResponse>,
+            tonic::Status,
+        >;
         /// Lists services, sorted by ID.
         async fn list_services(
             &self,
             request: tonic::Request<super::ListServicesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListServicesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListServicesResponse>,
+            tonic::Status,
+        >;
         /// Replaces the spec of an existing service, or only the fields in update_mask. The name and the kind of mode are
         /// immutable. An identical spec has no effect.
         async fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateServiceResponse>,
+            tonic::Status,
+        >;
         /// Creates the service named in the spec, or updates it if it exists.
         async fn apply_service(
             &self,
             request: tonic::Request<super::ApplyServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApplyServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyServiceResponse>,
+            tonic::Status,
+        >;
         /// Returns the cluster-wide effect on instances of applying and removing the given services. Runs the real planner and
         /// scheduler on a copy of the state, and has no side effects.
         async fn plan_services(
             &self,
             request: tonic::Request<super::PlanServicesRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanServicesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PlanServicesResponse>,
+            tonic::Status,
+        >;
         /// Sets the number of replicas. Fails with FAILED_PRECONDITION for a global service.
         async fn scale_service(
             &self,
             request: tonic::Request<super::ScaleServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScaleServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ScaleServiceResponse>,
+            tonic::Status,
+        >;
         /// Stops all instances gracefully, then deletes the service. Returns immediately; watch or poll the service to see
         /// when it is gone.
         async fn delete_service(
             &self,
             request: tonic::Request<super::DeleteServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteServiceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteServiceResponse>,
+            tonic::Status,
+        >;
         /// Pauses, resumes, promotes or rolls back a service's rollout. Fails with FAILED_PRECONDITION if no rollout is in
         /// progress or there is nothing to roll back to.
         async fn control_rollout(
             &self,
             request: tonic::Request<super::ControlRolloutRequest>,
-        ) -> std::result::Result<tonic::Response<super::ControlRolloutResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ControlRolloutResponse>,
+            tonic::Status,
+        >;
         /// Lists the current spec, followed by the specs available for rollback, latest first.
         async fn list_service_generations(
             &self,
             request: tonic::Request<super::ListServiceGenerationsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListServiceGenerationsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListServiceGenerationsResponse>,
+            tonic::Status,
+        >;
         /// Runs a job now, regardless of its schedule and concurrency policy. A job without a schedule is rerun. Fails with
         /// FAILED_PRECONDITION if such a job is still running, or if the service is not a job.
         async fn run_job(
@@ -9502,29 +10214,42 @@ pub mod service_service_server {
         async fn run_one_off(
             &self,
             request: tonic::Request<super::RunOneOffRequest>,
-        ) -> std::result::Result<tonic::Response<super::RunOneOffResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RunOneOffResponse>,
+            tonic::Status,
+        >;
         /// Suspends or resumes a job's schedule. Runs in progress continue, and runs that fall due during the suspension are
         /// skipped.
         async fn control_schedule(
             &self,
             request: tonic::Request<super::ControlScheduleRequest>,
-        ) -> std::result::Result<tonic::Response<super::ControlScheduleResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ControlScheduleResponse>,
+            tonic::Status,
+        >;
         /// Stops one instance and starts a new one in its slot, regardless of the update policy and the disruption budget.
         /// Fails with FAILED_PRECONDITION if it belongs to a job, has no node, or is already being replaced.
         async fn restart_instance(
             &self,
             request: tonic::Request<super::RestartInstanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestartInstanceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RestartInstanceResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the WatchServices method.
         type WatchServicesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchServicesResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams changes to services; see api.proto for the protocol.
         async fn watch_services(
             &self,
             request: tonic::Request<super::WatchServicesRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchServicesStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchServicesStream>,
+            tonic::Status,
+        >;
     }
     /// Manages services, the workloads that users want to run.
     #[derive(Debug)]
@@ -9548,7 +10273,10 @@ pub mod service_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -9592,7 +10320,10 @@ pub mod service_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -9603,73 +10334,69 @@ pub mod service_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.ServiceService/CreateService" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::create_service(it, req)),
-                ),
-                "/skein.v1.ServiceService/GetService" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_service(it, req))),
-                "/skein.v1.ServiceService/ListServices" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_services(it, req)),
-                ),
-                "/skein.v1.ServiceService/UpdateService" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::update_service(it, req)),
-                ),
-                "/skein.v1.ServiceService/ApplyService" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::apply_service(it, req)),
-                ),
-                "/skein.v1.ServiceService/PlanServices" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::plan_services(it, req)),
-                ),
-                "/skein.v1.ServiceService/ScaleService" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::scale_service(it, req)),
-                ),
-                "/skein.v1.ServiceService/DeleteService" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::delete_service(it, req)),
-                ),
-                "/skein.v1.ServiceService/ControlRollout" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::control_rollout(it, req)),
-                ),
-                "/skein.v1.ServiceService/ListServiceGenerations" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_service_generations(it, req)),
-                ),
+                "/skein.v1.ServiceService/CreateService" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_service(it, req)))
+                }
+                "/skein.v1.ServiceService/GetService" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_service(it, req)))
+                }
+                "/skein.v1.ServiceService/ListServices" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_services(it, req)))
+                }
+                "/skein.v1.ServiceService/UpdateService" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_service(it, req)))
+                }
+                "/skein.v1.ServiceService/ApplyService" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::apply_service(it, req)))
+                }
+                "/skein.v1.ServiceService/PlanServices" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::plan_services(it, req)))
+                }
+                "/skein.v1.ServiceService/ScaleService" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::scale_service(it, req)))
+                }
+                "/skein.v1.ServiceService/DeleteService" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_service(it, req)))
+                }
+                "/skein.v1.ServiceService/ControlRollout" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::control_rollout(it, req)))
+                }
+                "/skein.v1.ServiceService/ListServiceGenerations" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_service_generations(it, req)))
+                }
                 "/skein.v1.ServiceService/RunJob" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::run_job(it, req)))
                 }
-                "/skein.v1.ServiceService/RunOneOff" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::run_one_off(it, req))),
-                "/skein.v1.ServiceService/ControlSchedule" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::control_schedule(it, req)),
-                ),
-                "/skein.v1.ServiceService/RestartInstance" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::restart_instance(it, req)),
-                ),
+                "/skein.v1.ServiceService/RunOneOff" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::run_one_off(it, req)))
+                }
+                "/skein.v1.ServiceService/ControlSchedule" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::control_schedule(it, req)))
+                }
+                "/skein.v1.ServiceService/RestartInstance" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restart_instance(it, req)))
+                }
                 "/skein.v1.ServiceService/WatchServices" => {
                     #[allow(non_camel_case_types)]
                     struct WatchServicesSvc<T: ServiceService>(pub Arc<T>);
-                    impl<T: ServiceService> tonic::server::ServerStreamingService<super::WatchServicesRequest>
-                        for WatchServicesSvc<T>
-                    {
+                    impl<
+                        T: ServiceService,
+                    > tonic::server::ServerStreamingService<super::WatchServicesRequest>
+                    for WatchServicesSvc<T> {
                         type Response = super::WatchServicesResponse;
                         type ResponseStream = T::WatchServicesStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchServicesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ServiceService>::watch_services(&inner, request).await };
+                            let fut = async move {
+                                <T as ServiceService>::watch_services(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9695,13 +10422,25 @@ pub mod service_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -9724,7 +10463,8 @@ pub mod service_service_server {
     }
 }
 /// Endpoints for a node's load balancer, as a RoutingUpdate carries them and an agent saves them.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EndpointsUpdate {
     /// The leader's term. The agent ignores messages whose term is lower than the highest it has accepted.
@@ -9748,7 +10488,8 @@ pub struct EndpointsUpdate {
     pub labels: ::core::option::Option<NodeLabels>,
 }
 /// A NetworkUpdate and an EndpointsUpdate, whose content the leader encodes once for all nodes that need it.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RoutingUpdate {
     /// One part of the encoded RoutingChanges.
@@ -9769,7 +10510,8 @@ pub struct RoutingUpdate {
     pub shard_sums: ::std::collections::HashMap<u32, u64>,
 }
 /// The content of a RoutingUpdate.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RoutingChanges {
     /// As in NetworkUpdate.
@@ -9786,7 +10528,8 @@ pub struct RoutingChanges {
     pub patches: ::prost::alloc::vec::Vec<EndpointsPatch>,
 }
 /// A changed service, without the endpoints that it had before.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EndpointsPatch {
     /// Its ports have only their new and changed endpoints.
@@ -9801,7 +10544,8 @@ pub struct EndpointsPatch {
     pub moves: ::prost::alloc::vec::Vec<i32>,
 }
 /// The load balancer configuration for one service.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceEndpoints {
     /// ID of the service.
@@ -9856,7 +10600,8 @@ pub struct BalancedPort {
     pub endpoints: ::prost::alloc::vec::Vec<BalancedEndpoint>,
 }
 /// A ready instance.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BalancedEndpoint {
     /// ID of the instance.
@@ -9879,7 +10624,8 @@ pub struct BalancedEndpoint {
     pub zone: ::prost::alloc::string::String,
 }
 /// The state that the load balancer has applied. Sent again whenever it changes.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EndpointsApplied {
     /// Generation of the last EndpointsUpdate.
@@ -9890,7 +10636,8 @@ pub struct EndpointsApplied {
     pub busy_instance_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An image that was pushed to the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Image {
     /// The immutable name under which services run it: skein.internal/STACK/NAME:VERSION.
@@ -9922,7 +10669,8 @@ pub struct Image {
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A layer or an image configuration.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ImageBlob {
     /// sha256: and 64 lowercase hexadecimal digits.
@@ -9933,7 +10681,8 @@ pub struct ImageBlob {
     pub size_bytes: u64,
 }
 /// The blobs of an image, as in an archive of `docker save`.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ImageManifest {
     /// Required.
@@ -9947,7 +10696,8 @@ pub struct ImageManifest {
     pub platform: ::prost::alloc::string::String,
 }
 /// A position within a blob.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BlobOffset {
     /// Required.
@@ -9957,7 +10707,8 @@ pub struct BlobOffset {
     #[prost(uint64, tag = "2")]
     pub offset: u64,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ResolveImageRequest {
     /// Required. A name with an optional tag.
@@ -9980,7 +10731,8 @@ pub struct ResolveImageRequest {
     #[prost(bool, tag = "20")]
     pub remember: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ResolveImageResponse {
     /// NAME:TAG@DIGEST, or the reference of a pushed image. Empty if the image was built or loaded on the nodes, if no node
@@ -10005,7 +10757,8 @@ pub struct ResolveImageResponse {
     #[prost(bool, tag = "22")]
     pub differs_on_nodes: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PushImageRequest {
     /// Required.
@@ -10018,7 +10771,8 @@ pub struct PushImageRequest {
     #[prost(message, optional, tag = "3")]
     pub manifest: ::core::option::Option<ImageManifest>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PushImageResponse {
     /// Set once two nodes store the image, or one if no other is available.
@@ -10034,7 +10788,8 @@ pub struct PushImageResponse {
     #[prost(uint64, tag = "4")]
     pub uncopied_bytes: u64,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WriteImageBlobRequest {
     /// As in PushImageRequest.
@@ -10048,7 +10803,8 @@ pub struct WriteImageBlobRequest {
     pub chunk: ::core::option::Option<BlobChunk>,
 }
 /// A part of a blob.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BlobChunk {
     /// Where the data starts. The chunk is ignored unless the node has exactly the bytes before it.
@@ -10058,14 +10814,16 @@ pub struct BlobChunk {
     #[prost(bytes = "bytes", tag = "2")]
     pub data: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WriteImageBlobResponse {
     /// The offset of the next chunk. The size of the blob means that it is complete and verified.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListImagesRequest {
     /// Default: all stacks.
@@ -10078,7 +10836,8 @@ pub struct ListImagesRequest {
     #[prost(string, tag = "3")]
     pub page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListImagesResponse {
     /// In the order in which they were pushed.
@@ -10088,7 +10847,8 @@ pub struct ListImagesResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteImageRequest {
     /// Required. See Image.reference.
@@ -10101,14 +10861,21 @@ pub struct DeleteImageRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteImageResponse {}
 /// Generated client implementations.
 pub mod image_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Resolves image tags, and stores images on the nodes so that a cluster does not need a registry.
     #[derive(Debug, Clone)]
     pub struct ImageServiceClient<T> {
@@ -10129,18 +10896,22 @@ pub mod image_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ImageServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ImageServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ImageServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -10180,52 +10951,64 @@ pub mod image_service_client {
         pub async fn resolve_image(
             &mut self,
             request: impl tonic::IntoRequest<super::ResolveImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResolveImageResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/ResolveImage", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ResolveImageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/ResolveImage", request.into_request()).await
         }
         /// Advances a push by one step. Upload the blobs in `missing` with WriteImageBlob, and call again until the response
         /// has `image`. Idempotent: after any interruption, the same request resumes the push.
         pub async fn push_image(
             &mut self,
             request: impl tonic::IntoRequest<super::PushImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::PushImageResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/PushImage", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::PushImageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/PushImage", request.into_request()).await
         }
         /// Appends a chunk to a blob. The node verifies the digest after the last chunk. Idempotent.
         pub async fn write_image_blob(
             &mut self,
             request: impl tonic::IntoRequest<super::WriteImageBlobRequest>,
-        ) -> std::result::Result<tonic::Response<super::WriteImageBlobResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ImageService/WriteImageBlob",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::WriteImageBlobResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/WriteImageBlob", request.into_request()).await
         }
         /// Lists the pushed images.
         pub async fn list_images(
             &mut self,
             request: impl tonic::IntoRequest<super::ListImagesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListImagesResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/ListImages", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListImagesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/ListImages", request.into_request()).await
         }
         /// Deletes a pushed image. Fails with FAILED_PRECONDITION while a retained generation of a service uses it.
         pub async fn delete_image(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteImageResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/DeleteImage", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteImageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/DeleteImage", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod image_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ImageServiceServer.
     #[async_trait]
@@ -10235,28 +11018,43 @@ pub mod image_service_server {
         async fn resolve_image(
             &self,
             request: tonic::Request<super::ResolveImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResolveImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ResolveImageResponse>,
+            tonic::Status,
+        >;
         /// Advances a push by one step. Upload the blobs in `missing` with WriteImageBlob, and call again until the response
         /// has `image`. Idempotent: after any interruption, the same request resumes the push.
         async fn push_image(
             &self,
             request: tonic::Request<super::PushImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::PushImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PushImageResponse>,
+            tonic::Status,
+        >;
         /// Appends a chunk to a blob. The node verifies the digest after the last chunk. Idempotent.
         async fn write_image_blob(
             &self,
             request: tonic::Request<super::WriteImageBlobRequest>,
-        ) -> std::result::Result<tonic::Response<super::WriteImageBlobResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::WriteImageBlobResponse>,
+            tonic::Status,
+        >;
         /// Lists the pushed images.
         async fn list_images(
             &self,
             request: tonic::Request<super::ListImagesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListImagesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListImagesResponse>,
+            tonic::Status,
+        >;
         /// Deletes a pushed image. Fails with FAILED_PRECONDITION while a retained generation of a service uses it.
         async fn delete_image(
             &self,
             request: tonic::Request<super::DeleteImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteImageResponse>,
+            tonic::Status,
+        >;
     }
     /// Resolves image tags, and stores images on the nodes so that a cluster does not need a registry.
     #[derive(Debug)]
@@ -10280,7 +11078,10 @@ pub mod image_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -10324,7 +11125,10 @@ pub mod image_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -10335,27 +11139,40 @@ pub mod image_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.ImageService/ResolveImage" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::resolve_image(it, req)),
-                ),
-                "/skein.v1.ImageService/PushImage" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::push_image(it, req))),
-                "/skein.v1.ImageService/WriteImageBlob" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::write_image_blob(it, req)),
-                ),
-                "/skein.v1.ImageService/ListImages" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_images(it, req))),
-                "/skein.v1.ImageService/DeleteImage" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_image(it, req))),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.ImageService/ResolveImage" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::resolve_image(it, req)))
+                }
+                "/skein.v1.ImageService/PushImage" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::push_image(it, req)))
+                }
+                "/skein.v1.ImageService/WriteImageBlob" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::write_image_blob(it, req)))
+                }
+                "/skein.v1.ImageService/ListImages" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_images(it, req)))
+                }
+                "/skein.v1.ImageService/DeleteImage" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_image(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -10378,7 +11195,8 @@ pub mod image_service_server {
     }
 }
 /// Instructs the agent to open ServeImageTasks with this stream ID.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartImageTasks {
     /// Generated by the master and echoed in ServeImageTasks.
@@ -10388,7 +11206,10 @@ pub struct StartImageTasks {
 /// A task for the agent. Every task is idempotent.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServeImageTasksResponse {
-    #[prost(oneof = "serve_image_tasks_response::Task", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(
+        oneof = "serve_image_tasks_response::Task",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10"
+    )]
     pub task: ::core::option::Option<serve_image_tasks_response::Task>,
 }
 /// Nested message and enum types in `ServeImageTasksResponse`.
@@ -10428,7 +11249,8 @@ pub mod serve_image_tasks_response {
     }
 }
 /// An image, and the credentials for its registry.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RegistryImage {
     /// The image reference.
@@ -10470,7 +11292,8 @@ pub struct ServeImageTasksRequest {
     pub backup_file: ::core::option::Option<BackupFileResponse>,
 }
 /// A blob in a node's store.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StoredBlob {
     /// The end of the stored part.
@@ -10480,7 +11303,8 @@ pub struct StoredBlob {
     #[prost(uint64, tag = "2")]
     pub idle_seconds: u64,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FetchImageRequest {
     /// ID of the requesting node.
@@ -10490,7 +11314,8 @@ pub struct FetchImageRequest {
     #[prost(string, tag = "2")]
     pub reference: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FetchImageResponse {
     /// Set once the node's store has all blobs.
@@ -10577,7 +11402,8 @@ pub struct ExplainResponse {
     pub move_obstacle: ::prost::alloc::string::String,
 }
 /// The result of one filter.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FilterExplanation {
     /// For example `insufficient memory`.
@@ -10592,7 +11418,8 @@ pub struct FilterExplanation {
 }
 /// A node's ranking criteria. Nodes are compared by recent_failures, then score, image_missing, busy_percent, instances,
 /// and finally the lower ID. The score terms are already weighted, and higher is better.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeScore {
     /// ID of the node.
@@ -10753,7 +11580,8 @@ pub struct Observed {
     pub stayed_up: ::core::option::Option<bool>,
 }
 /// The running process of an attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ObservedProcess {
     /// When it started, by its node's clock.
@@ -10767,7 +11595,8 @@ pub struct ObservedProcess {
     pub is_last_resort: bool,
 }
 /// The TCP ports on which a container accepts connections from other containers.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListeningPorts {
     /// The lowest port numbers, at most 16.
@@ -10775,7 +11604,8 @@ pub struct ListeningPorts {
     pub ports: ::prost::alloc::vec::Vec<u32>,
 }
 /// A volume that a container mounts.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ObservedVolume {
     /// The volume's name in the container engine.
@@ -10795,7 +11625,8 @@ pub struct ObservedVolume {
     pub conflicts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Restarts of one instance on its node.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Restarts {
     /// Restarts since the instance was created.
@@ -10860,7 +11691,8 @@ pub struct GetInstanceRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetInstanceResponse {
     /// The instance's current state.
@@ -10885,7 +11717,8 @@ pub struct ListInstancesRequest {
     #[prost(enumeration = "Consistency", tag = "5")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListInstancesResponse {
     /// Sorted by ID.
@@ -10898,7 +11731,8 @@ pub struct ListInstancesResponse {
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchInstancesRequest {
     /// Resume after this revision; 0 starts with a snapshot.
@@ -10937,7 +11771,8 @@ pub mod watch_instances_response {
     }
 }
 /// All instances changed by one revision.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct InstanceChanges {
     /// Pass this revision as after_revision to resume the watch.
@@ -11055,7 +11890,8 @@ pub struct StreamLogsResponse {
     pub mark: i32,
 }
 /// What a reader of logs has not received yet. A stream that closes while cursors remain is incomplete.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LogProgress {
     /// With `follow`, instances that were created after this revision are read from their first line.
@@ -11066,7 +11902,8 @@ pub struct LogProgress {
     pub cursors: ::prost::alloc::vec::Vec<LogCursor>,
 }
 /// Where the log of an instance continues, even after the instance has been deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LogCursor {
     /// ID of the instance.
@@ -11086,7 +11923,8 @@ pub struct LogCursor {
     pub position: ::core::option::Option<LogPosition>,
 }
 /// The place after a line in the log of an instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LogPosition {
     /// The attempt (container).
@@ -11123,7 +11961,8 @@ pub mod exec_request {
         Resize(super::TerminalSize),
     }
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StdinEnd {}
 /// What to run, and where.
@@ -11150,8 +11989,10 @@ pub struct ExecStart {
     pub working_dir: ::prost::alloc::string::String,
     /// Variables to add to the container's environment.
     #[prost(map = "string, string", tag = "7")]
-    pub environment:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub environment: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Size of the caller's terminal. Applies only with tty.
     #[prost(message, optional, tag = "8")]
     pub size: ::core::option::Option<TerminalSize>,
@@ -11200,7 +12041,8 @@ pub mod exec_start {
     }
 }
 /// The main process of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MainProcess {
     /// Whether the process has a terminal, which merges stderr into stdout.
@@ -11210,7 +12052,8 @@ pub struct MainProcess {
     #[prost(bool, tag = "2")]
     pub stdin: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TerminalSize {
     /// Width in characters.
@@ -11247,7 +12090,8 @@ pub mod exec_response {
     }
 }
 /// The command has started.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExecStarted {
     /// ID of the instance where the command runs.
@@ -11274,7 +12118,8 @@ pub struct ExecStarted {
     pub uses_snapshot: bool,
 }
 /// What a path in a container refers to.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ContainerPath {
     /// Whether the path exists.
@@ -11289,7 +12134,8 @@ pub struct ContainerPath {
     pub name: ::prost::alloc::string::String,
 }
 /// The command has exited, and all of its output has been sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExecExit {
     /// The command's exit code as reported by the container engine; 128 + N if it was terminated by signal N.
@@ -11305,7 +12151,8 @@ pub struct ListInstanceEventsRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListInstanceEventsResponse {
     /// At most 16 events, oldest first.
@@ -11341,11 +12188,13 @@ pub struct InstanceEvent {
     pub actor: ::prost::alloc::string::String,
 }
 /// Requests the processes of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ProcessList {}
 /// A command that runs in the background.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DetachedCommand {
     /// Required. The command and its arguments, not interpreted by a shell.
@@ -11603,9 +12452,15 @@ impl LogStream {
 }
 /// Generated client implementations.
 pub mod instance_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Provides access to instances. An instance is a service's slot placed on a node. Only the cluster creates instances.
     #[derive(Debug, Clone)]
     pub struct InstanceServiceClient<T> {
@@ -11634,13 +12489,14 @@ pub mod instance_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             InstanceServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -11679,25 +12535,21 @@ pub mod instance_service_client {
         pub async fn get_instance(
             &mut self,
             request: impl tonic::IntoRequest<super::GetInstanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetInstanceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.InstanceService/GetInstance",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetInstanceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/GetInstance", request.into_request()).await
         }
         /// Lists instances, sorted by ID.
         pub async fn list_instances(
             &mut self,
             request: impl tonic::IntoRequest<super::ListInstancesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListInstancesResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.InstanceService/ListInstances",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListInstancesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/ListInstances", request.into_request()).await
         }
         /// Streams changes to instances; see api.proto for the protocol.
         pub async fn watch_instances(
@@ -11710,11 +12562,18 @@ pub mod instance_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.InstanceService/WatchInstances");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.InstanceService/WatchInstances",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.InstanceService", "WatchInstances"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.InstanceService", "WatchInstances"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Lists up to 16 recent transitions of an instance, oldest first. They are stored with the instance, so they survive
@@ -11722,22 +12581,22 @@ pub mod instance_service_client {
         pub async fn list_instance_events(
             &mut self,
             request: impl tonic::IntoRequest<super::ListInstanceEventsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListInstanceEventsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.InstanceService/ListInstanceEvents",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListInstanceEventsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/ListInstanceEvents", request.into_request()).await
         }
         /// Explains how the scheduler evaluates nodes for an instance: the nodes that each filter excluded, and a breakdown of
         /// the scores.
         pub async fn explain(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplainResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/Explain", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.InstanceService/Explain", request.into_request()).await
         }
         /// Streams the logs of one instance or all instances of a service from their nodes. Lines are ordered within an
         /// instance, but not across instances.
@@ -11751,11 +12610,18 @@ pub mod instance_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.InstanceService/StreamLogs");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.InstanceService/StreamLogs",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.InstanceService", "StreamLogs"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.InstanceService", "StreamLogs"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Runs a command in a running container, or connects to one of its ports or files.
@@ -11773,23 +12639,38 @@ pub mod instance_service_client {
         pub async fn exec(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ExecRequest>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::ExecResponse>>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ExecResponse>>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.InstanceService/Exec");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.InstanceService/Exec",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.InstanceService", "Exec"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.InstanceService", "Exec"));
             self.inner.streaming(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
 pub mod instance_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with InstanceServiceServer.
     #[async_trait]
@@ -11798,28 +12679,41 @@ pub mod instance_service_server {
         async fn get_instance(
             &self,
             request: tonic::Request<super::GetInstanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetInstanceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetInstanceResponse>,
+            tonic::Status,
+        >;
         /// Lists instances, sorted by ID.
         async fn list_instances(
             &self,
             request: tonic::Request<super::ListInstancesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListInstancesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListInstancesResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the WatchInstances method.
         type WatchInstancesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchInstancesResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams changes to instances; see api.proto for the protocol.
         async fn watch_instances(
             &self,
             request: tonic::Request<super::WatchInstancesRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchInstancesStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchInstancesStream>,
+            tonic::Status,
+        >;
         /// Lists up to 16 recent transitions of an instance, oldest first. They are stored with the instance, so they survive
         /// leader changes. For older events and deleted instances, use EventService.
         async fn list_instance_events(
             &self,
             request: tonic::Request<super::ListInstanceEventsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListInstanceEventsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListInstanceEventsResponse>,
+            tonic::Status,
+        >;
         /// Explains how the scheduler evaluates nodes for an instance: the nodes that each filter excluded, and a breakdown of
         /// the scores.
         async fn explain(
@@ -11829,7 +12723,8 @@ pub mod instance_service_server {
         /// Server streaming response type for the StreamLogs method.
         type StreamLogsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::StreamLogsResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the logs of one instance or all instances of a service from their nodes. Lines are ordered within an
         /// instance, but not across instances.
@@ -11840,7 +12735,8 @@ pub mod instance_service_server {
         /// Server streaming response type for the Exec method.
         type ExecStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ExecResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Runs a command in a running container, or connects to one of its ports or files.
         ///
@@ -11881,7 +12777,10 @@ pub mod instance_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -11925,7 +12824,10 @@ pub mod instance_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -11936,29 +12838,34 @@ pub mod instance_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.InstanceService/GetInstance" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_instance(it, req))),
-                "/skein.v1.InstanceService/ListInstances" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_instances(it, req)),
-                ),
+                "/skein.v1.InstanceService/GetInstance" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_instance(it, req)))
+                }
+                "/skein.v1.InstanceService/ListInstances" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_instances(it, req)))
+                }
                 "/skein.v1.InstanceService/WatchInstances" => {
                     #[allow(non_camel_case_types)]
                     struct WatchInstancesSvc<T: InstanceService>(pub Arc<T>);
-                    impl<T: InstanceService>
-                        tonic::server::ServerStreamingService<super::WatchInstancesRequest>
-                        for WatchInstancesSvc<T>
-                    {
+                    impl<
+                        T: InstanceService,
+                    > tonic::server::ServerStreamingService<super::WatchInstancesRequest>
+                    for WatchInstancesSvc<T> {
                         type Response = super::WatchInstancesResponse;
                         type ResponseStream = T::WatchInstancesStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchInstancesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as InstanceService>::watch_instances(&inner, request).await };
+                            let fut = async move {
+                                <T as InstanceService>::watch_instances(&inner, request)
+                                    .await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11984,29 +12891,33 @@ pub mod instance_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/skein.v1.InstanceService/ListInstanceEvents" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_instance_events(it, req)),
-                ),
+                "/skein.v1.InstanceService/ListInstanceEvents" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_instance_events(it, req)))
+                }
                 "/skein.v1.InstanceService/Explain" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::explain(it, req)))
                 }
                 "/skein.v1.InstanceService/StreamLogs" => {
                     #[allow(non_camel_case_types)]
                     struct StreamLogsSvc<T: InstanceService>(pub Arc<T>);
-                    impl<T: InstanceService> tonic::server::ServerStreamingService<super::StreamLogsRequest>
-                        for StreamLogsSvc<T>
-                    {
+                    impl<
+                        T: InstanceService,
+                    > tonic::server::ServerStreamingService<super::StreamLogsRequest>
+                    for StreamLogsSvc<T> {
                         type Response = super::StreamLogsResponse;
                         type ResponseStream = T::StreamLogsStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StreamLogsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as InstanceService>::stream_logs(&inner, request).await };
+                            let fut = async move {
+                                <T as InstanceService>::stream_logs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -12035,16 +12946,24 @@ pub mod instance_service_server {
                 "/skein.v1.InstanceService/Exec" => {
                     #[allow(non_camel_case_types)]
                     struct ExecSvc<T: InstanceService>(pub Arc<T>);
-                    impl<T: InstanceService> tonic::server::StreamingService<super::ExecRequest> for ExecSvc<T> {
+                    impl<
+                        T: InstanceService,
+                    > tonic::server::StreamingService<super::ExecRequest>
+                    for ExecSvc<T> {
                         type Response = super::ExecResponse;
                         type ResponseStream = T::ExecStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::ExecRequest>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as InstanceService>::exec(&inner, request).await };
+                            let fut = async move {
+                                <T as InstanceService>::exec(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -12070,13 +12989,25 @@ pub mod instance_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -12098,7 +13029,8 @@ pub mod instance_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetBalanceRequest {
     /// ID or name of a service. If empty, returns all services with ports.
@@ -12111,7 +13043,8 @@ pub struct GetBalanceRequest {
     #[prost(bool, tag = "3")]
     pub by_node: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetBalanceResponse {
     /// Sorted by service, port and node.
@@ -12162,7 +13095,8 @@ pub struct PortBalance {
     pub protocol: i32,
 }
 /// Statistics for one instance behind a port.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EndpointBalance {
     /// ID of the instance.
@@ -12209,7 +13143,8 @@ pub struct EndpointBalance {
     pub out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Activity of one node's load balancer since its last report. Anything omitted from a report is zero, not unknown.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoadReport {
     /// When the report was created, by the node's clock.
@@ -12245,7 +13180,8 @@ pub struct PortLoad {
     pub protocol: i32,
 }
 /// Client-side statistics that are not attributed to an instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FrontLoad {
     /// Requests currently waiting for an instance.
@@ -12262,7 +13198,8 @@ pub struct FrontLoad {
     pub connected: u32,
 }
 /// Traffic from one node to one instance.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct InstanceLoad {
     /// ID of the instance.
@@ -12285,7 +13222,8 @@ pub struct InstanceLoad {
     pub streams: u32,
 }
 /// Request counts for a period.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoadCounts {
     /// Attempts sent to the instance, including those that did not reach it.
@@ -12332,7 +13270,8 @@ pub struct LoadCounts {
 /// the connection). For the first eight buckets, bucket b starts at b µs. The others start at
 /// `((b mod 8) + 8) << (b / 8 - 1)` µs, which gives eight buckets per doubling. There are 200 buckets, and the last ones
 /// also count longer latencies.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Latencies {
     /// Indexes of the non-empty buckets, in ascending order.
@@ -12398,9 +13337,15 @@ impl OutCause {
 }
 /// Generated client implementations.
 pub mod balance_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Reports recent request distribution as measured by the nodes' load balancers. The data is kept only in the leader's
     /// memory.
     #[derive(Debug, Clone)]
@@ -12422,18 +13367,22 @@ pub mod balance_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> BalanceServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BalanceServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BalanceServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -12471,15 +13420,23 @@ pub mod balance_service_client {
         pub async fn get_balance(
             &mut self,
             request: impl tonic::IntoRequest<super::GetBalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetBalanceResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.BalanceService/GetBalance", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetBalanceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.BalanceService/GetBalance", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod balance_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BalanceServiceServer.
     #[async_trait]
@@ -12487,7 +13444,10 @@ pub mod balance_service_server {
         async fn get_balance(
             &self,
             request: tonic::Request<super::GetBalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetBalanceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetBalanceResponse>,
+            tonic::Status,
+        >;
     }
     /// Reports recent request distribution as measured by the nodes' load balancers. The data is kept only in the leader's
     /// memory.
@@ -12512,7 +13472,10 @@ pub mod balance_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -12556,7 +13519,10 @@ pub mod balance_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -12567,15 +13533,28 @@ pub mod balance_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.BalanceService/GetBalance" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_balance(it, req))),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.BalanceService/GetBalance" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_balance(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -12598,7 +13577,8 @@ pub mod balance_service_server {
     }
 }
 /// A resource usage sample for a machine.
-#[derive(Debug, Clone, Copy, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HostUsage {
     /// When the sample was taken, by the node's clock.
@@ -12649,7 +13629,8 @@ pub struct HostUsage {
 }
 /// Share of time since the previous sample, in thousandths, during which at least one process was stalled waiting for a
 /// resource.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Pressure {
     /// CPU pressure.
@@ -12663,7 +13644,8 @@ pub struct Pressure {
     pub io_permille: ::core::option::Option<u32>,
 }
 /// A resource usage sample for an instance's container.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct InstanceUsage {
     /// ID of the instance.
@@ -12709,7 +13691,8 @@ pub struct InstanceUsage {
     #[prost(uint64, optional, tag = "14")]
     pub cpu_jump_millis: ::core::option::Option<u64>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeUsage {
     /// ID of the node.
@@ -12722,31 +13705,36 @@ pub struct NodeUsage {
     #[prost(message, optional, tag = "3")]
     pub usage: ::core::option::Option<HostUsage>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNodeUsageRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNodeUsageResponse {
     /// Nodes without a sample are omitted.
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<NodeUsage>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListInstanceUsageRequest {
     /// If set, includes only instances of this service (ID or name).
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListInstanceUsageResponse {
     /// Instances without a sample are omitted.
     #[prost(message, repeated, tag = "1")]
     pub instances: ::prost::alloc::vec::Vec<InstanceUsage>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceUsage {
     /// ID of the service.
@@ -12769,7 +13757,8 @@ pub struct ServiceUsage {
     pub traffic: ::core::option::Option<ServiceTraffic>,
 }
 /// Traffic measured by the load balancers in the last few seconds.
-#[derive(Debug, Clone, Copy, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceTraffic {
     /// Requests per second, including rejected and queued requests.
@@ -12791,10 +13780,12 @@ pub struct ServiceTraffic {
     #[prost(message, optional, tag = "6")]
     pub p95: ::core::option::Option<::prost_types::Duration>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListServiceUsageRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListServiceUsageResponse {
     /// Sorted by name. Finished job runs are omitted.
@@ -12802,7 +13793,8 @@ pub struct ListServiceUsageResponse {
     pub services: ::prost::alloc::vec::Vec<ServiceUsage>,
 }
 /// The size of one replica of a service.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SizeRecommendation {
     /// Name of the service.
@@ -12833,14 +13825,16 @@ pub struct SizeRecommendation {
     #[prost(string, repeated, tag = "9")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListRecommendationsRequest {
     /// If set, includes only the services of this stack.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListRecommendationsResponse {
     /// Sorted by name. Jobs are omitted.
@@ -12848,14 +13842,22 @@ pub struct ListRecommendationsResponse {
     pub services: ::prost::alloc::vec::Vec<SizeRecommendation>,
     /// For each stack with a recommendation, a Compose file that declares the recommended reservations.
     #[prost(map = "string, string", tag = "2")]
-    pub compose_overrides:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub compose_overrides: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// Generated client implementations.
 pub mod usage_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Reports the latest measured resource usage of nodes, services and instances. Samples are kept only in the leader's
     /// memory. Optional fields are unset if the kernel does not report them.
     #[derive(Debug, Clone)]
@@ -12877,18 +13879,22 @@ pub mod usage_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> UsageServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> UsageServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             UsageServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -12927,55 +13933,53 @@ pub mod usage_service_client {
         pub async fn list_node_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNodeUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNodeUsageResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.UsageService/ListNodeUsage",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodeUsageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.UsageService/ListNodeUsage", request.into_request()).await
         }
         /// Returns the latest sample for every running instance that has one.
         pub async fn list_instance_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::ListInstanceUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListInstanceUsageResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.UsageService/ListInstanceUsage",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListInstanceUsageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.UsageService/ListInstanceUsage", request.into_request()).await
         }
         /// Returns each service's resource usage and traffic, aggregated across all instances and load balancers.
         pub async fn list_service_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServiceUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListServiceUsageResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.UsageService/ListServiceUsage",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListServiceUsageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.UsageService/ListServiceUsage", request.into_request()).await
         }
         /// Returns the declared, used and recommended size of each service. These survive a change of leader.
         pub async fn list_recommendations(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRecommendationsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListRecommendationsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.UsageService/ListRecommendations",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListRecommendationsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.UsageService/ListRecommendations", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod usage_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with UsageServiceServer.
     #[async_trait]
@@ -12984,22 +13988,34 @@ pub mod usage_service_server {
         async fn list_node_usage(
             &self,
             request: tonic::Request<super::ListNodeUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNodeUsageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodeUsageResponse>,
+            tonic::Status,
+        >;
         /// Returns the latest sample for every running instance that has one.
         async fn list_instance_usage(
             &self,
             request: tonic::Request<super::ListInstanceUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListInstanceUsageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListInstanceUsageResponse>,
+            tonic::Status,
+        >;
         /// Returns each service's resource usage and traffic, aggregated across all instances and load balancers.
         async fn list_service_usage(
             &self,
             request: tonic::Request<super::ListServiceUsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListServiceUsageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListServiceUsageResponse>,
+            tonic::Status,
+        >;
         /// Returns the declared, used and recommended size of each service. These survive a change of leader.
         async fn list_recommendations(
             &self,
             request: tonic::Request<super::ListRecommendationsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListRecommendationsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListRecommendationsResponse>,
+            tonic::Status,
+        >;
     }
     /// Reports the latest measured resource usage of nodes, services and instances. Samples are kept only in the leader's
     /// memory. Optional fields are unset if the kernel does not report them.
@@ -13024,7 +14040,10 @@ pub mod usage_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -13068,7 +14087,10 @@ pub mod usage_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -13079,29 +14101,37 @@ pub mod usage_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.UsageService/ListNodeUsage" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_node_usage(it, req)),
-                ),
-                "/skein.v1.UsageService/ListInstanceUsage" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_instance_usage(it, req)),
-                ),
-                "/skein.v1.UsageService/ListServiceUsage" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_service_usage(it, req)),
-                ),
-                "/skein.v1.UsageService/ListRecommendations" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_recommendations(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.UsageService/ListNodeUsage" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_node_usage(it, req)))
+                }
+                "/skein.v1.UsageService/ListInstanceUsage" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_instance_usage(it, req)))
+                }
+                "/skein.v1.UsageService/ListServiceUsage" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_service_usage(it, req)))
+                }
+                "/skein.v1.UsageService/ListRecommendations" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_recommendations(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -13159,7 +14189,10 @@ pub mod session_request {
 /// Master to agent.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionResponse {
-    #[prost(oneof = "session_response::Message", tags = "1, 2, 3, 4, 5, 6, 7, 37, 8, 9, 35, 57")]
+    #[prost(
+        oneof = "session_response::Message",
+        tags = "1, 2, 3, 4, 5, 6, 7, 37, 8, 9, 35, 57"
+    )]
     pub message: ::core::option::Option<session_response::Message>,
 }
 /// Nested message and enum types in `SessionResponse`.
@@ -13207,7 +14240,8 @@ pub mod session_response {
 }
 /// The first message that an agent sends. Every agent sets all flags that begin with "Whether the agent supports",
 /// because a leader of version 0.7 reads them.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Hello {
     /// Always 1. See oldest_protocol and newest_protocol.
@@ -13291,7 +14325,8 @@ pub struct Hello {
     pub revision: u64,
 }
 /// The owner of a container, according to its labels.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ContainerOwner {
     /// ID of the cluster that created the container.
@@ -13302,7 +14337,8 @@ pub struct ContainerOwner {
     pub node_id: ::prost::alloc::string::String,
 }
 /// The leader's first response.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Welcome {
     /// The agent stores this ID and rejects other clusters from then on.
@@ -13370,7 +14406,8 @@ pub struct Monitoring {
     #[prost(string, repeated, tag = "6")]
     pub autoscaled_service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServiceMonitoring {
     /// ID of the service.
@@ -13381,7 +14418,8 @@ pub struct ServiceMonitoring {
     pub interval: ::core::option::Option<::prost_types::Duration>,
 }
 /// The master that received the request is not the leader.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Redirect {
     /// API address of the leader. Empty if the leader is unknown.
@@ -13392,7 +14430,8 @@ pub struct Redirect {
     pub masters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Sent every heartbeat_interval.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Heartbeat {
     /// Unset if there is no new sample.
@@ -13425,7 +14464,8 @@ pub struct Heartbeat {
     pub demand_jumped: bool,
 }
 /// The state of an agent's machine. A change triggers an early heartbeat.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MachineStatus {
     /// Differs after every boot.
@@ -13448,7 +14488,8 @@ pub struct MachineStatus {
     pub left_for: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// What the masters want from a machine.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MachineOrders {
     /// If set, the node fails /ready and finishes its requests.
@@ -13462,7 +14503,8 @@ pub struct MachineOrders {
     pub reboot_from: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The inputs from which the leader derives a node's conditions.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeChecks {
     /// The certificates that the load balancer serves. Unset if they have not changed since this session last sent them.
@@ -13509,7 +14551,8 @@ pub struct NodeChecks {
     pub takes_backups: bool,
 }
 /// A problem that a node has found on its own machine.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HostFault {
     /// Whether it concerns the disk instead of the network.
@@ -13526,7 +14569,8 @@ pub struct HostFault {
     pub is_engine: bool,
 }
 /// What a node's load balancer presents to TLS clients.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServedCertificates {
     /// One entry for each combination of host and source.
@@ -13537,7 +14581,8 @@ pub struct ServedCertificates {
     pub challenge_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The certificate that a node presents for one host.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServedCertificate {
     /// The host of the route.
@@ -13554,7 +14599,8 @@ pub struct ServedCertificate {
     pub error: ::prost::alloc::string::String,
 }
 /// A test connection from one node to another.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PeerProbe {
     /// The node that must respond.
@@ -13577,14 +14623,16 @@ pub struct PeerProbe {
     pub container_reached: ::core::option::Option<bool>,
 }
 /// Samples from the last few minutes, oldest first. Sent once to each new leader, shortly after Welcome.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UsageHistory {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub moments: ::prost::alloc::vec::Vec<UsageMoment>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UsageMoment {
     /// The machine's sample. Unset if the machine was not sampled at this time.
@@ -13595,7 +14643,8 @@ pub struct UsageMoment {
     pub instances: ::prost::alloc::vec::Vec<InstanceUsage>,
 }
 /// Confirms that the leader is alive.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HeartbeatAnswer {
     /// The leader's term.
@@ -13624,7 +14673,8 @@ pub struct HeartbeatAnswer {
     #[prost(map = "string, uint32", tag = "91")]
     pub mirrors: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ArbitrateMirrorRequest {
     /// ID of the calling node.
@@ -13637,7 +14687,8 @@ pub struct ArbitrateMirrorRequest {
     #[prost(string, tag = "3")]
     pub request: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ArbitrateMirrorResponse {
     /// JSON, as the crate skein-storage-protocol defines it.
@@ -13645,7 +14696,8 @@ pub struct ArbitrateMirrorResponse {
     pub response: ::prost::alloc::string::String,
 }
 /// Status updates for a set of instances.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Report {
     /// At most one entry per instance.
@@ -13674,11 +14726,13 @@ pub mod instance_report {
     }
 }
 /// The instance has been completely removed from the node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Gone {}
 /// The agent is out of sync. The master responds with a full AssignmentSet.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Resync {
     /// Logged by the master.
@@ -13686,7 +14740,8 @@ pub struct Resync {
     pub reason: ::prost::alloc::string::String,
 }
 /// The complete set of instances assigned to the node. Any other instance is removed.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AssignmentSet {
     /// The leader's term. The agent ignores messages whose term is lower than the highest it has accepted.
@@ -13703,7 +14758,8 @@ pub struct AssignmentSet {
     pub more: bool,
 }
 /// Changes since the previous generation.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AssignmentDelta {
     /// As in AssignmentSet.
@@ -13831,14 +14887,17 @@ pub struct Assignment {
     pub awaits_creation: bool,
     /// The anonymous volumes in which the replica has data on this node, by their paths in the container.
     #[prost(map = "string, string", tag = "86")]
-    pub anonymous_volumes:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub anonymous_volumes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// The service's priority, which orders the victims of a memory shortage. Default: 50.
     #[prost(uint32, optional, tag = "62")]
     pub priority: ::core::option::Option<u32>,
 }
 /// The state of an attempt, as previously reported by an agent.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Known {
     /// Whether the attempt has ever been Ready.
@@ -13898,7 +14957,8 @@ pub mod start_logs {
         Serve(bool),
     }
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeLogsRequest {
     /// Set only in the first message.
@@ -13911,7 +14971,8 @@ pub struct ServeLogsRequest {
     #[prost(message, repeated, tag = "3")]
     pub entries: ::prost::alloc::vec::Vec<StreamLogsResponse>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeLogsResponse {
     /// Instances to add to the stream.
@@ -13919,7 +14980,8 @@ pub struct ServeLogsResponse {
     pub reads: ::prost::alloc::vec::Vec<LogRead>,
 }
 /// Selects lines of one instance.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LogRead {
     /// ID of the instance.
@@ -13945,7 +15007,8 @@ pub struct LogRead {
     pub readable_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Selects lines from all containers and archived logs of a node.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LogSearch {
     /// The name of a service or a replica, or the ID of an instance. Empty selects all.
@@ -13959,7 +15022,9 @@ pub struct LogSearch {
     pub readable_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Only the archives of these instances are searched, not their containers.
     #[prost(string, repeated, tag = "4")]
-    pub archives_only_instance_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub archives_only_instance_ids: ::prost::alloc::vec::Vec<
+        ::prost::alloc::string::String,
+    >,
     /// As in StreamLogsRequest.
     #[prost(message, optional, tag = "5")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
@@ -13968,7 +15033,8 @@ pub struct LogSearch {
     pub pattern: ::prost::alloc::string::String,
 }
 /// A part of an archived log. The parts of a file are consecutive.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LogArchiveChunk {
     /// The file name, which identifies the container.
@@ -13978,7 +15044,8 @@ pub struct LogArchiveChunk {
     #[prost(bytes = "bytes", tag = "2")]
     pub data: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeLogImportRequest {
     /// Set only in the first message. Each later message confirms that one file is on disk.
@@ -13988,14 +15055,16 @@ pub struct ServeLogImportRequest {
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeLogImportResponse {
     /// The next chunk.
     #[prost(message, optional, tag = "1")]
     pub chunk: ::core::option::Option<LogArchiveChunk>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PushLogsRequest {
     /// Required in the first message and optional afterwards.
@@ -14035,11 +15104,13 @@ pub struct LogLine {
     #[prost(bytes = "bytes", tag = "3")]
     pub line: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PushLogsResponse {}
 /// Instructs the agent to open ServeExec with this stream ID.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartExec {
     /// Generated by the master and echoed in ServeExec.
@@ -14049,7 +15120,8 @@ pub struct StartExec {
     #[prost(string, tag = "2")]
     pub instance_id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeExecRequest {
     /// Set only in the first message.
@@ -14065,7 +15137,8 @@ pub struct ServeExecRequest {
     #[prost(bool, tag = "4")]
     pub can_connect: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeExecResponse {
     /// The caller's request, unmodified.
@@ -14073,14 +15146,16 @@ pub struct ServeExecResponse {
     pub request: ::core::option::Option<ExecRequest>,
 }
 /// Instructs the agent to open ServeVolumeTask with this stream ID.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartVolumeTask {
     /// Generated by the master and echoed in ServeVolumeTask.
     #[prost(string, tag = "1")]
     pub stream_id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeVolumeTaskRequest {
     /// Set only in the first message.
@@ -14108,7 +15183,8 @@ pub struct ServeVolumeTaskRequest {
     #[prost(bool, tag = "8")]
     pub caught_up: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeVolumeTaskResponse {
     /// The task. Set only in the first message.
@@ -14124,7 +15200,8 @@ pub struct ServeVolumeTaskResponse {
     #[prost(bool, tag = "4")]
     pub stopped: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FetchConfigRequest {
     /// ID of the requesting node.
@@ -14144,7 +15221,8 @@ pub struct FetchConfigRequest {
     #[prost(string, tag = "5")]
     pub registry_login_for: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FetchConfigResponse {
     /// At most 1,000 KiB before placeholders are expanded. For registry credentials, NAME:PASSWORD.
@@ -14153,9 +15231,15 @@ pub struct FetchConfigResponse {
 }
 /// Generated client implementations.
 pub mod agent_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Internal API between agents and masters.
     #[derive(Debug, Clone)]
     pub struct AgentServiceClient<T> {
@@ -14176,18 +15260,22 @@ pub mod agent_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> AgentServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AgentServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AgentServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -14237,11 +15325,18 @@ pub mod agent_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.AgentService/Session");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.AgentService/Session",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.AgentService", "Session"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.AgentService", "Session"));
             self.inner.streaming(req, path, codec).await
         }
         /// Reads the logs of any number of instances for one reader. The agent opens this stream after StartLogs.serve.
@@ -14255,11 +15350,18 @@ pub mod agent_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.AgentService/ServeLogs");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.AgentService/ServeLogs",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.AgentService", "ServeLogs"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.AgentService", "ServeLogs"));
             self.inner.streaming(req, path, codec).await
         }
         /// Streams a search, an export or the logs of one instance to the master that requested it with StartLogs on the
@@ -14267,22 +15369,34 @@ pub mod agent_service_client {
         pub async fn push_logs(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PushLogsRequest>,
-        ) -> std::result::Result<tonic::Response<super::PushLogsResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::PushLogsResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.AgentService/PushLogs");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.AgentService/PushLogs",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.AgentService", "PushLogs"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.AgentService", "PushLogs"));
             self.inner.client_streaming(req, path, codec).await
         }
         /// Receives the archived logs of a node that is about to be deleted. The agent opens this stream after
         /// StartLogs.import_archives, and responds to the last chunk of each file.
         pub async fn serve_log_import(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ServeLogImportRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::ServeLogImportRequest,
+            >,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::ServeLogImportResponse>>,
             tonic::Status,
@@ -14290,11 +15404,18 @@ pub mod agent_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.AgentService/ServeLogImport");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.AgentService/ServeLogImport",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.AgentService", "ServeLogImport"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.AgentService", "ServeLogImport"));
             self.inner.streaming(req, path, codec).await
         }
         /// Returns the content of a config that is referenced by one of the node's assignments or by a route (every node's
@@ -14303,9 +15424,11 @@ pub mod agent_service_client {
         pub async fn fetch_config(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::FetchConfigResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AgentService/FetchConfig", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::FetchConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AgentService/FetchConfig", request.into_request()).await
         }
         /// Runs a command in an instance. The agent opens this stream on a separate connection to the master that sent
         /// StartExec on the session. The agent sends stream_id first, and the master relays the caller's messages, beginning
@@ -14320,18 +15443,27 @@ pub mod agent_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.AgentService/ServeExec");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.AgentService/ServeExec",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.AgentService", "ServeExec"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.AgentService", "ServeExec"));
             self.inner.streaming(req, path, codec).await
         }
         /// Runs image tasks, one at a time. The agent opens this stream on a separate connection to the master that sent
         /// StartImageTasks on the session. It sends stream_id first, and then one result for each task.
         pub async fn serve_image_tasks(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ServeImageTasksRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::ServeImageTasksRequest,
+            >,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::ServeImageTasksResponse>>,
             tonic::Status,
@@ -14339,11 +15471,18 @@ pub mod agent_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.AgentService/ServeImageTasks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.AgentService/ServeImageTasks",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.AgentService", "ServeImageTasks"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.AgentService", "ServeImageTasks"));
             self.inner.streaming(req, path, codec).await
         }
         /// Copies blobs of a pushed image from other nodes to the calling node for a few seconds. The agent calls again until
@@ -14351,28 +15490,30 @@ pub mod agent_service_client {
         pub async fn fetch_image(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::FetchImageResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AgentService/FetchImage", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::FetchImageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AgentService/FetchImage", request.into_request()).await
         }
         /// Relays a request of the node's storage helper about a replicated volume.
         pub async fn arbitrate_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::ArbitrateMirrorRequest>,
-        ) -> std::result::Result<tonic::Response<super::ArbitrateMirrorResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.AgentService/ArbitrateMirror",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ArbitrateMirrorResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AgentService/ArbitrateMirror", request.into_request()).await
         }
         /// Runs a task on the node's volumes. The agent opens this stream on a separate connection to the master that sent
         /// StartVolumeTask on the session. The agent sends stream_id first, and the master responds with the task. If either
         /// side closes the stream before `result` or `error`, the task is canceled.
         pub async fn serve_volume_task(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ServeVolumeTaskRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::ServeVolumeTaskRequest,
+            >,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::ServeVolumeTaskResponse>>,
             tonic::Status,
@@ -14380,18 +15521,31 @@ pub mod agent_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.AgentService/ServeVolumeTask");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.AgentService/ServeVolumeTask",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.AgentService", "ServeVolumeTask"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.AgentService", "ServeVolumeTask"));
             self.inner.streaming(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
 pub mod agent_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AgentServiceServer.
     #[async_trait]
@@ -14399,7 +15553,8 @@ pub mod agent_service_server {
         /// Server streaming response type for the Session method.
         type SessionStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::SessionResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Each agent opens one stream to the leader. The agent sends Hello, and the leader responds with Welcome, followed by
         /// a full AssignmentSet, the routing data, and then incremental updates. A master that is not the leader responds with
@@ -14413,7 +15568,8 @@ pub mod agent_service_server {
         /// Server streaming response type for the ServeLogs method.
         type ServeLogsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ServeLogsResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Reads the logs of any number of instances for one reader. The agent opens this stream after StartLogs.serve.
         async fn serve_logs(
@@ -14425,29 +15581,40 @@ pub mod agent_service_server {
         async fn push_logs(
             &self,
             request: tonic::Request<tonic::Streaming<super::PushLogsRequest>>,
-        ) -> std::result::Result<tonic::Response<super::PushLogsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PushLogsResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ServeLogImport method.
         type ServeLogImportStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ServeLogImportResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Receives the archived logs of a node that is about to be deleted. The agent opens this stream after
         /// StartLogs.import_archives, and responds to the last chunk of each file.
         async fn serve_log_import(
             &self,
             request: tonic::Request<tonic::Streaming<super::ServeLogImportRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::ServeLogImportStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ServeLogImportStream>,
+            tonic::Status,
+        >;
         /// Returns the content of a config that is referenced by one of the node's assignments or by a route (every node's
         /// load balancer needs the route's certificate). Fails with PERMISSION_DENIED for any other config. Configs are
         /// immutable, so the agent caches them.
         async fn fetch_config(
             &self,
             request: tonic::Request<super::FetchConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::FetchConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::FetchConfigResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ServeExec method.
         type ServeExecStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ServeExecResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Runs a command in an instance. The agent opens this stream on a separate connection to the master that sent
         /// StartExec on the session. The agent sends stream_id first, and the master relays the caller's messages, beginning
@@ -14459,29 +15626,40 @@ pub mod agent_service_server {
         /// Server streaming response type for the ServeImageTasks method.
         type ServeImageTasksStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ServeImageTasksResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Runs image tasks, one at a time. The agent opens this stream on a separate connection to the master that sent
         /// StartImageTasks on the session. It sends stream_id first, and then one result for each task.
         async fn serve_image_tasks(
             &self,
             request: tonic::Request<tonic::Streaming<super::ServeImageTasksRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::ServeImageTasksStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ServeImageTasksStream>,
+            tonic::Status,
+        >;
         /// Copies blobs of a pushed image from other nodes to the calling node for a few seconds. The agent calls again until
         /// the response has the manifest. The node must have an instance that uses the image, or have been told to pull it.
         async fn fetch_image(
             &self,
             request: tonic::Request<super::FetchImageRequest>,
-        ) -> std::result::Result<tonic::Response<super::FetchImageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::FetchImageResponse>,
+            tonic::Status,
+        >;
         /// Relays a request of the node's storage helper about a replicated volume.
         async fn arbitrate_mirror(
             &self,
             request: tonic::Request<super::ArbitrateMirrorRequest>,
-        ) -> std::result::Result<tonic::Response<super::ArbitrateMirrorResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ArbitrateMirrorResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ServeVolumeTask method.
         type ServeVolumeTaskStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ServeVolumeTaskResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Runs a task on the node's volumes. The agent opens this stream on a separate connection to the master that sent
         /// StartVolumeTask on the session. The agent sends stream_id first, and the master responds with the task. If either
@@ -14489,7 +15667,10 @@ pub mod agent_service_server {
         async fn serve_volume_task(
             &self,
             request: tonic::Request<tonic::Streaming<super::ServeVolumeTaskRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::ServeVolumeTaskStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ServeVolumeTaskStream>,
+            tonic::Status,
+        >;
     }
     /// Internal API between agents and masters.
     #[derive(Debug)]
@@ -14513,7 +15694,10 @@ pub mod agent_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -14557,7 +15741,10 @@ pub mod agent_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -14571,16 +15758,26 @@ pub mod agent_service_server {
                 "/skein.v1.AgentService/Session" => {
                     #[allow(non_camel_case_types)]
                     struct SessionSvc<T: AgentService>(pub Arc<T>);
-                    impl<T: AgentService> tonic::server::StreamingService<super::SessionRequest> for SessionSvc<T> {
+                    impl<
+                        T: AgentService,
+                    > tonic::server::StreamingService<super::SessionRequest>
+                    for SessionSvc<T> {
                         type Response = super::SessionResponse;
                         type ResponseStream = T::SessionStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::SessionRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::SessionRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as AgentService>::session(&inner, request).await };
+                            let fut = async move {
+                                <T as AgentService>::session(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -14609,16 +15806,26 @@ pub mod agent_service_server {
                 "/skein.v1.AgentService/ServeLogs" => {
                     #[allow(non_camel_case_types)]
                     struct ServeLogsSvc<T: AgentService>(pub Arc<T>);
-                    impl<T: AgentService> tonic::server::StreamingService<super::ServeLogsRequest> for ServeLogsSvc<T> {
+                    impl<
+                        T: AgentService,
+                    > tonic::server::StreamingService<super::ServeLogsRequest>
+                    for ServeLogsSvc<T> {
                         type Response = super::ServeLogsResponse;
                         type ResponseStream = T::ServeLogsStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ServeLogsRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ServeLogsRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as AgentService>::serve_logs(&inner, request).await };
+                            let fut = async move {
+                                <T as AgentService>::serve_logs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -14647,15 +15854,25 @@ pub mod agent_service_server {
                 "/skein.v1.AgentService/PushLogs" => {
                     #[allow(non_camel_case_types)]
                     struct PushLogsSvc<T: AgentService>(pub Arc<T>);
-                    impl<T: AgentService> tonic::server::ClientStreamingService<super::PushLogsRequest> for PushLogsSvc<T> {
+                    impl<
+                        T: AgentService,
+                    > tonic::server::ClientStreamingService<super::PushLogsRequest>
+                    for PushLogsSvc<T> {
                         type Response = super::PushLogsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::PushLogsRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::PushLogsRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as AgentService>::push_logs(&inner, request).await };
+                            let fut = async move {
+                                <T as AgentService>::push_logs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -14684,17 +15901,26 @@ pub mod agent_service_server {
                 "/skein.v1.AgentService/ServeLogImport" => {
                     #[allow(non_camel_case_types)]
                     struct ServeLogImportSvc<T: AgentService>(pub Arc<T>);
-                    impl<T: AgentService> tonic::server::StreamingService<super::ServeLogImportRequest> for ServeLogImportSvc<T> {
+                    impl<
+                        T: AgentService,
+                    > tonic::server::StreamingService<super::ServeLogImportRequest>
+                    for ServeLogImportSvc<T> {
                         type Response = super::ServeLogImportResponse;
                         type ResponseStream = T::ServeLogImportStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ServeLogImportRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ServeLogImportRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as AgentService>::serve_log_import(&inner, request).await };
+                            let fut = async move {
+                                <T as AgentService>::serve_log_import(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -14720,21 +15946,32 @@ pub mod agent_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/skein.v1.AgentService/FetchConfig" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::fetch_config(it, req))),
+                "/skein.v1.AgentService/FetchConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::fetch_config(it, req)))
+                }
                 "/skein.v1.AgentService/ServeExec" => {
                     #[allow(non_camel_case_types)]
                     struct ServeExecSvc<T: AgentService>(pub Arc<T>);
-                    impl<T: AgentService> tonic::server::StreamingService<super::ServeExecRequest> for ServeExecSvc<T> {
+                    impl<
+                        T: AgentService,
+                    > tonic::server::StreamingService<super::ServeExecRequest>
+                    for ServeExecSvc<T> {
                         type Response = super::ServeExecResponse;
                         type ResponseStream = T::ServeExecStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ServeExecRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ServeExecRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as AgentService>::serve_exec(&inner, request).await };
+                            let fut = async move {
+                                <T as AgentService>::serve_exec(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -14763,19 +16000,27 @@ pub mod agent_service_server {
                 "/skein.v1.AgentService/ServeImageTasks" => {
                     #[allow(non_camel_case_types)]
                     struct ServeImageTasksSvc<T: AgentService>(pub Arc<T>);
-                    impl<T: AgentService> tonic::server::StreamingService<super::ServeImageTasksRequest>
-                        for ServeImageTasksSvc<T>
-                    {
+                    impl<
+                        T: AgentService,
+                    > tonic::server::StreamingService<super::ServeImageTasksRequest>
+                    for ServeImageTasksSvc<T> {
                         type Response = super::ServeImageTasksResponse;
                         type ResponseStream = T::ServeImageTasksStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ServeImageTasksRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ServeImageTasksRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as AgentService>::serve_image_tasks(&inner, request).await };
+                            let fut = async move {
+                                <T as AgentService>::serve_image_tasks(&inner, request)
+                                    .await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -14801,28 +16046,36 @@ pub mod agent_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/skein.v1.AgentService/FetchImage" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::fetch_image(it, req))),
-                "/skein.v1.AgentService/ArbitrateMirror" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::arbitrate_mirror(it, req)),
-                ),
+                "/skein.v1.AgentService/FetchImage" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::fetch_image(it, req)))
+                }
+                "/skein.v1.AgentService/ArbitrateMirror" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::arbitrate_mirror(it, req)))
+                }
                 "/skein.v1.AgentService/ServeVolumeTask" => {
                     #[allow(non_camel_case_types)]
                     struct ServeVolumeTaskSvc<T: AgentService>(pub Arc<T>);
-                    impl<T: AgentService> tonic::server::StreamingService<super::ServeVolumeTaskRequest>
-                        for ServeVolumeTaskSvc<T>
-                    {
+                    impl<
+                        T: AgentService,
+                    > tonic::server::StreamingService<super::ServeVolumeTaskRequest>
+                    for ServeVolumeTaskSvc<T> {
                         type Response = super::ServeVolumeTaskResponse;
                         type ResponseStream = T::ServeVolumeTaskStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ServeVolumeTaskRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ServeVolumeTaskRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as AgentService>::serve_volume_task(&inner, request).await };
+                            let fut = async move {
+                                <T as AgentService>::serve_volume_task(&inner, request)
+                                    .await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -14848,13 +16101,25 @@ pub mod agent_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -14876,12 +16141,16 @@ pub mod agent_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertConfig {
     /// Labels added to every alert, so that receivers can distinguish clusters.
     #[prost(map = "string, string", tag = "1")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Default rules to disable; `*` disables all of them.
     #[prost(string, repeated, tag = "2")]
     pub disabled: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -14898,7 +16167,8 @@ pub struct AlertConfig {
     #[prost(message, repeated, tag = "6")]
     pub inhibit: ::prost::alloc::vec::Vec<AlertInhibition>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertRule {
     /// The value of the alertname label on the rule's alerts.
@@ -14920,13 +16190,19 @@ pub struct AlertRule {
     pub severity: ::prost::alloc::string::String,
     /// Labels added to the rule's alerts. {{ $labels.NAME }} and {{ $value }} are expanded.
     #[prost(map = "string, string", tag = "6")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Human-readable details, expanded in the same way as labels.
     #[prost(map = "string, string", tag = "7")]
-    pub annotations:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub annotations: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertRoute {
     /// Label matchers, such as severity="critical" or team=~"web|db". All must match. The root route has none.
@@ -14957,7 +16233,8 @@ pub struct AlertRoute {
     #[prost(message, repeated, tag = "8")]
     pub routes: ::prost::alloc::vec::Vec<AlertRoute>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertGroupBy {
     /// Labels to group by. `...` puts each alert in its own group, and an empty list puts all alerts in one group.
@@ -15005,14 +16282,18 @@ pub struct WebhookReceiver {
     /// HTTP headers, such as Authorization. Values and URLs can contain {{secret:NAME}}, and are redacted for viewers
     /// and deployers.
     #[prost(map = "string, string", tag = "2")]
-    pub headers: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub headers: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// The chat service that the URL belongs to.
     #[prost(enumeration = "ChatFormat", tag = "3")]
     pub format: i32,
 }
 /// Pushes every alert to each of these Alertmanagers (POST /api/v2/alerts), which handle grouping and repeat
 /// notifications themselves.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertmanagerReceiver {
     /// Base URLs, without /api/v2/alerts.
@@ -15021,7 +16302,10 @@ pub struct AlertmanagerReceiver {
     /// HTTP headers, such as Authorization. Values and URLs can contain {{secret:NAME}}, and are redacted for viewers
     /// and deployers.
     #[prost(map = "string, string", tag = "2")]
-    pub headers: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub headers: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EmailReceiver {
@@ -15052,7 +16336,8 @@ pub struct EmailReceiver {
 }
 /// Runs an executable on the leader with the webhook payload on standard input. Masters run only executables in their
 /// --alert-programs directory, so API access alone does not grant access to the masters' machines.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExecReceiver {
     /// The absolute path of the executable, followed by its arguments.
@@ -15061,7 +16346,8 @@ pub struct ExecReceiver {
 }
 /// While an alert that matches `source` is firing, notifications are suppressed for alerts that match `target` and have
 /// the same values for the `equal` labels.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AlertInhibition {
     /// Matchers for the inhibiting alerts, such as severity="critical". At least one is required.
@@ -15078,11 +16364,16 @@ pub struct AlertInhibition {
 pub struct Alert {
     /// Labels that uniquely identify the alert, including alertname and severity.
     #[prost(map = "string, string", tag = "1")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Human-readable details, with templates expanded.
     #[prost(map = "string, string", tag = "2")]
-    pub annotations:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub annotations: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Pending, firing or resolved.
     #[prost(enumeration = "AlertPhase", tag = "3")]
     pub phase: i32,
@@ -15117,17 +16408,20 @@ pub struct ListAlertsRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListAlertsResponse {
     /// Sorted by labels.
     #[prost(message, repeated, tag = "1")]
     pub alerts: ::prost::alloc::vec::Vec<Alert>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListRulesRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListRulesResponse {
     /// User-defined rules and enabled default rules.
@@ -15137,7 +16431,8 @@ pub struct ListRulesResponse {
     #[prost(message, repeated, tag = "2")]
     pub receivers: ::prost::alloc::vec::Vec<ReceiverStatus>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RuleStatus {
     /// The rule being evaluated.
@@ -15156,7 +16451,8 @@ pub struct RuleStatus {
     #[prost(string, tag = "5")]
     pub problem: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReceiverStatus {
     /// As in AlertReceiver.
@@ -15181,7 +16477,8 @@ pub struct GetAlertConfigRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetAlertConfigResponse {
     /// The stored configuration, without the default rules.
@@ -15191,7 +16488,8 @@ pub struct GetAlertConfigResponse {
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetAlertConfigRequest {
     /// The complete new configuration. Required.
@@ -15208,7 +16506,8 @@ pub struct SetAlertConfigRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetAlertConfigResponse {
     /// The etag of the new configuration.
@@ -15253,14 +16552,16 @@ pub mod update_alert_config_request {
         DeleteReceiver(::prost::alloc::string::String),
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateAlertConfigResponse {
     /// The etag of the new configuration.
     #[prost(string, tag = "1")]
     pub etag: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Silence {
     /// Assigned by the cluster.
@@ -15282,7 +16583,8 @@ pub struct Silence {
     #[prost(string, tag = "6")]
     pub comment: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateSilenceRequest {
     /// The silence to create. The cluster assigns its ID. Required.
@@ -15296,7 +16598,8 @@ pub struct CreateSilenceRequest {
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateSilenceResponse {
     /// The created silence, including its ID.
@@ -15309,14 +16612,16 @@ pub struct ListSilencesRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListSilencesResponse {
     /// Includes silences that expired in the last few days.
     #[prost(message, repeated, tag = "1")]
     pub silences: ::prost::alloc::vec::Vec<Silence>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExpireSilenceRequest {
     /// ID of the silence. Required.
@@ -15327,21 +16632,24 @@ pub struct ExpireSilenceRequest {
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExpireSilenceResponse {
     /// The silence, with its end time set to now.
     #[prost(message, optional, tag = "1")]
     pub silence: ::core::option::Option<Silence>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TestReceiverRequest {
     /// Name of the receiver.
     #[prost(string, tag = "1")]
     pub receiver: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TestReceiverResponse {
     /// The delivery error. Empty if the receiver accepted the notification.
@@ -15461,9 +16769,15 @@ impl AlertPhase {
 }
 /// Generated client implementations.
 pub mod alert_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages alert rules, which are evaluated against the masters' metrics, along with alerts and notifications.
     #[derive(Debug, Clone)]
     pub struct AlertServiceClient<T> {
@@ -15484,18 +16798,22 @@ pub mod alert_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> AlertServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AlertServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AlertServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -15534,100 +16852,104 @@ pub mod alert_service_client {
         pub async fn list_alerts(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAlertsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListAlertsResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListAlerts", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListAlertsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListAlerts", request.into_request()).await
         }
         /// Lists all active rules, including the default rules, with any evaluation problems. Served by the leader.
         pub async fn list_rules(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRulesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListRulesResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListRules", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListRulesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListRules", request.into_request()).await
         }
         /// Returns the configured rules, routes, receivers and inhibitions.
         pub async fn get_alert_config(
             &mut self,
             request: impl tonic::IntoRequest<super::GetAlertConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetAlertConfigResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.AlertService/GetAlertConfig",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetAlertConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/GetAlertConfig", request.into_request()).await
         }
         /// Replaces the entire alert configuration. INVALID_ARGUMENT lists every invalid field, with the line and column for
         /// errors in expressions.
         pub async fn set_alert_config(
             &mut self,
             request: impl tonic::IntoRequest<super::SetAlertConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetAlertConfigResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.AlertService/SetAlertConfig",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::SetAlertConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/SetAlertConfig", request.into_request()).await
         }
         /// Sets or deletes one rule or receiver, and keeps the others, including concurrent changes.
         pub async fn update_alert_config(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateAlertConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateAlertConfigResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.AlertService/UpdateAlertConfig",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateAlertConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/UpdateAlertConfig", request.into_request()).await
         }
         /// Temporarily suppresses notifications for matching alerts. The alerts are still evaluated and listed.
         pub async fn create_silence(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSilenceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateSilenceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.AlertService/CreateSilence",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSilenceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/CreateSilence", request.into_request()).await
         }
         /// Lists silences, including those that expired in the last few days.
         pub async fn list_silences(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSilencesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListSilencesResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListSilences", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListSilencesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ListSilences", request.into_request()).await
         }
         /// Expires a silence immediately. Fails with NOT_FOUND if it does not exist.
         pub async fn expire_silence(
             &mut self,
             request: impl tonic::IntoRequest<super::ExpireSilenceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExpireSilenceResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.AlertService/ExpireSilence",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ExpireSilenceResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/ExpireSilence", request.into_request()).await
         }
         /// Sends a test alert to a receiver, without retries, and returns the result. Served by the leader.
         pub async fn test_receiver(
             &mut self,
             request: impl tonic::IntoRequest<super::TestReceiverRequest>,
-        ) -> std::result::Result<tonic::Response<super::TestReceiverResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/TestReceiver", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::TestReceiverResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/TestReceiver", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod alert_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AlertServiceServer.
     #[async_trait]
@@ -15636,48 +16958,75 @@ pub mod alert_service_server {
         async fn list_alerts(
             &self,
             request: tonic::Request<super::ListAlertsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListAlertsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListAlertsResponse>,
+            tonic::Status,
+        >;
         /// Lists all active rules, including the default rules, with any evaluation problems. Served by the leader.
         async fn list_rules(
             &self,
             request: tonic::Request<super::ListRulesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListRulesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListRulesResponse>,
+            tonic::Status,
+        >;
         /// Returns the configured rules, routes, receivers and inhibitions.
         async fn get_alert_config(
             &self,
             request: tonic::Request<super::GetAlertConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetAlertConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetAlertConfigResponse>,
+            tonic::Status,
+        >;
         /// Replaces the entire alert configuration. INVALID_ARGUMENT lists every invalid field, with the line and column for
         /// errors in expressions.
         async fn set_alert_config(
             &self,
             request: tonic::Request<super::SetAlertConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetAlertConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetAlertConfigResponse>,
+            tonic::Status,
+        >;
         /// Sets or deletes one rule or receiver, and keeps the others, including concurrent changes.
         async fn update_alert_config(
             &self,
             request: tonic::Request<super::UpdateAlertConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateAlertConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateAlertConfigResponse>,
+            tonic::Status,
+        >;
         /// Temporarily suppresses notifications for matching alerts. The alerts are still evaluated and listed.
         async fn create_silence(
             &self,
             request: tonic::Request<super::CreateSilenceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateSilenceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSilenceResponse>,
+            tonic::Status,
+        >;
         /// Lists silences, including those that expired in the last few days.
         async fn list_silences(
             &self,
             request: tonic::Request<super::ListSilencesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListSilencesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListSilencesResponse>,
+            tonic::Status,
+        >;
         /// Expires a silence immediately. Fails with NOT_FOUND if it does not exist.
         async fn expire_silence(
             &self,
             request: tonic::Request<super::ExpireSilenceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExpireSilenceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ExpireSilenceResponse>,
+            tonic::Status,
+        >;
         /// Sends a test alert to a receiver, without retries, and returns the result. Served by the leader.
         async fn test_receiver(
             &self,
             request: tonic::Request<super::TestReceiverRequest>,
-        ) -> std::result::Result<tonic::Response<super::TestReceiverResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TestReceiverResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages alert rules, which are evaluated against the masters' metrics, along with alerts and notifications.
     #[derive(Debug)]
@@ -15701,7 +17050,10 @@ pub mod alert_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -15745,7 +17097,10 @@ pub mod alert_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -15756,45 +17111,52 @@ pub mod alert_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.AlertService/ListAlerts" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_alerts(it, req))),
-                "/skein.v1.AlertService/ListRules" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_rules(it, req))),
-                "/skein.v1.AlertService/GetAlertConfig" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_alert_config(it, req)),
-                ),
-                "/skein.v1.AlertService/SetAlertConfig" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::set_alert_config(it, req)),
-                ),
-                "/skein.v1.AlertService/UpdateAlertConfig" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::update_alert_config(it, req)),
-                ),
-                "/skein.v1.AlertService/CreateSilence" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::create_silence(it, req)),
-                ),
-                "/skein.v1.AlertService/ListSilences" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_silences(it, req)),
-                ),
-                "/skein.v1.AlertService/ExpireSilence" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::expire_silence(it, req)),
-                ),
-                "/skein.v1.AlertService/TestReceiver" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::test_receiver(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.AlertService/ListAlerts" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_alerts(it, req)))
+                }
+                "/skein.v1.AlertService/ListRules" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_rules(it, req)))
+                }
+                "/skein.v1.AlertService/GetAlertConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_alert_config(it, req)))
+                }
+                "/skein.v1.AlertService/SetAlertConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_alert_config(it, req)))
+                }
+                "/skein.v1.AlertService/UpdateAlertConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_alert_config(it, req)))
+                }
+                "/skein.v1.AlertService/CreateSilence" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_silence(it, req)))
+                }
+                "/skein.v1.AlertService/ListSilences" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_silences(it, req)))
+                }
+                "/skein.v1.AlertService/ExpireSilence" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::expire_silence(it, req)))
+                }
+                "/skein.v1.AlertService/TestReceiver" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::test_receiver(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -15828,7 +17190,8 @@ pub struct ExplainAvailabilityRequest {
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExplainAvailabilityResponse {
     /// At most 32 nodes, sorted by name. Nodes with replicas or data of the stack are preferred.
@@ -15842,7 +17205,8 @@ pub struct ExplainAvailabilityResponse {
     pub has_entry_point: bool,
 }
 /// What would happen to a stack if one node were lost now, and no pool added a machine.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeLossForecast {
     /// Name of the node.
@@ -15890,7 +17254,8 @@ pub struct ServiceForecast {
     pub remedies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What the loss of a node does to a volume or host path.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DataForecast {
     /// Name of the volume, or the path on the node.
@@ -15956,14 +17321,16 @@ pub struct SaveBackupRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SaveBackupResponse {
     /// The next chunk of the file.
     #[prost(bytes = "bytes", tag = "1")]
     pub content: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetBackupKeyRequest {
     /// The salt from the file header: 64 hexadecimal digits.
@@ -15973,7 +17340,8 @@ pub struct GetBackupKeyRequest {
     #[prost(string, tag = "2")]
     pub cluster_key: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetBackupKeyResponse {
     /// 32 bytes.
@@ -15986,7 +17354,8 @@ pub struct ListBackupsRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListBackupsResponse {
     /// Latest first.
@@ -16009,7 +17378,8 @@ pub struct ListBackupsResponse {
     pub local: bool,
 }
 /// The result of testing whether the latest backup can be restored.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreTest {
     /// When the test finished.
@@ -16020,7 +17390,8 @@ pub struct RestoreTest {
     pub problem: ::prost::alloc::string::String,
 }
 /// A backup file.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Backup {
     /// The file name within the backup directory.
@@ -16045,10 +17416,12 @@ pub struct Backup {
     #[prost(bool, tag = "7")]
     pub scheduled: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetRecoveryRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetRecoveryResponse {
     /// When the restored backup was taken. Unset if no recovery is in progress.
@@ -16058,14 +17431,16 @@ pub struct GetRecoveryResponse {
     #[prost(message, repeated, tag = "2")]
     pub findings: ::prost::alloc::vec::Vec<RecoveryFinding>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FinishRecoveryRequest {
     /// Finish even if some findings have needs_discard set.
     #[prost(bool, tag = "1")]
     pub discard: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FinishRecoveryResponse {
     /// The actions taken. Empty if no recovery was in progress or there were no differences.
@@ -16135,9 +17510,15 @@ impl RecoveryAction {
 }
 /// Generated client implementations.
 pub mod backup_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages backups of the replicated state: services, nodes, configs, secrets, users and everything else that the
     /// masters store. Container volumes are not included.
     ///
@@ -16162,18 +17543,22 @@ pub mod backup_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> BackupServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BackupServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BackupServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -16219,11 +17604,18 @@ pub mod backup_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.BackupService/SaveBackup");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.BackupService/SaveBackup",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.BackupService", "SaveBackup"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.BackupService", "SaveBackup"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Returns the key for one backup file. The key cannot decrypt any other backup. Fails with FAILED_PRECONDITION if the
@@ -16231,30 +17623,32 @@ pub mod backup_service_client {
         pub async fn get_backup_key(
             &mut self,
             request: impl tonic::IntoRequest<super::GetBackupKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetBackupKeyResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.BackupService/GetBackupKey",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupKeyResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/GetBackupKey", request.into_request()).await
         }
         /// Lists the backups in the leader's directory or bucket, latest first. With CONSISTENCY_STALE, the master that
         /// receives the request lists its own backups.
         pub async fn list_backups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListBackupsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListBackupsResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/ListBackups", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/ListBackups", request.into_request()).await
         }
         /// Compares what is running on the nodes with the restored state, and reports what FinishRecovery would do.
         pub async fn get_recovery(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRecoveryRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRecoveryResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/GetRecovery", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetRecoveryResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/GetRecovery", request.into_request()).await
         }
         /// Adopts running containers and finishes the recovery. Has no effect if no recovery is in progress. Fails with
         /// FAILED_PRECONDITION if a container would be lost, unless discard is set, and with UNAVAILABLE until all nodes that
@@ -16262,19 +17656,23 @@ pub mod backup_service_client {
         pub async fn finish_recovery(
             &mut self,
             request: impl tonic::IntoRequest<super::FinishRecoveryRequest>,
-        ) -> std::result::Result<tonic::Response<super::FinishRecoveryResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.BackupService/FinishRecovery",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::FinishRecoveryResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/FinishRecovery", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod backup_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BackupServiceServer.
     #[async_trait]
@@ -16282,7 +17680,8 @@ pub mod backup_service_server {
         /// Server streaming response type for the SaveBackup method.
         type SaveBackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::SaveBackupResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams a backup file. The file is complete if its checksum is valid; check it with skein backup verify FILE.
         async fn save_backup(
@@ -16294,25 +17693,37 @@ pub mod backup_service_server {
         async fn get_backup_key(
             &self,
             request: tonic::Request<super::GetBackupKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetBackupKeyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupKeyResponse>,
+            tonic::Status,
+        >;
         /// Lists the backups in the leader's directory or bucket, latest first. With CONSISTENCY_STALE, the master that
         /// receives the request lists its own backups.
         async fn list_backups(
             &self,
             request: tonic::Request<super::ListBackupsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListBackupsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        >;
         /// Compares what is running on the nodes with the restored state, and reports what FinishRecovery would do.
         async fn get_recovery(
             &self,
             request: tonic::Request<super::GetRecoveryRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRecoveryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetRecoveryResponse>,
+            tonic::Status,
+        >;
         /// Adopts running containers and finishes the recovery. Has no effect if no recovery is in progress. Fails with
         /// FAILED_PRECONDITION if a container would be lost, unless discard is set, and with UNAVAILABLE until all nodes that
         /// are up have connected to a new leader.
         async fn finish_recovery(
             &self,
             request: tonic::Request<super::FinishRecoveryRequest>,
-        ) -> std::result::Result<tonic::Response<super::FinishRecoveryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::FinishRecoveryResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages backups of the replicated state: services, nodes, configs, secrets, users and everything else that the
     /// masters store. Container volumes are not included.
@@ -16340,7 +17751,10 @@ pub mod backup_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -16384,7 +17798,10 @@ pub mod backup_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -16398,16 +17815,24 @@ pub mod backup_service_server {
                 "/skein.v1.BackupService/SaveBackup" => {
                     #[allow(non_camel_case_types)]
                     struct SaveBackupSvc<T: BackupService>(pub Arc<T>);
-                    impl<T: BackupService> tonic::server::ServerStreamingService<super::SaveBackupRequest> for SaveBackupSvc<T> {
+                    impl<
+                        T: BackupService,
+                    > tonic::server::ServerStreamingService<super::SaveBackupRequest>
+                    for SaveBackupSvc<T> {
                         type Response = super::SaveBackupResponse;
                         type ResponseStream = T::SaveBackupStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SaveBackupRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as BackupService>::save_backup(&inner, request).await };
+                            let fut = async move {
+                                <T as BackupService>::save_backup(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -16433,25 +17858,37 @@ pub mod backup_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/skein.v1.BackupService/GetBackupKey" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_backup_key(it, req)),
-                ),
-                "/skein.v1.BackupService/ListBackups" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_backups(it, req))),
-                "/skein.v1.BackupService/GetRecovery" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_recovery(it, req))),
-                "/skein.v1.BackupService/FinishRecovery" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::finish_recovery(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.BackupService/GetBackupKey" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_backup_key(it, req)))
+                }
+                "/skein.v1.BackupService/ListBackups" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_backups(it, req)))
+                }
+                "/skein.v1.BackupService/GetRecovery" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_recovery(it, req)))
+                }
+                "/skein.v1.BackupService/FinishRecovery" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::finish_recovery(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -16514,7 +17951,8 @@ pub struct Certificate {
     pub nodes: ::prost::alloc::vec::Vec<NodeCertificate>,
 }
 /// What one node serves for a host.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeCertificate {
     /// Name of the node.
@@ -16530,7 +17968,8 @@ pub struct NodeCertificate {
     #[prost(string, tag = "4")]
     pub error: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListCertificatesRequest {
     /// Default: 100. Maximum: 1000.
@@ -16540,7 +17979,8 @@ pub struct ListCertificatesRequest {
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListCertificatesResponse {
     /// Ordered by host.
@@ -16550,7 +17990,8 @@ pub struct ListCertificatesResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RenewCertificateRequest {
     /// A host with an automatic certificate.
@@ -16563,7 +18004,8 @@ pub struct RenewCertificateRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RenewCertificateResponse {}
 /// The state of a host's certificate.
@@ -16620,9 +18062,15 @@ impl CertificateState {
 }
 /// Generated client implementations.
 pub mod certificate_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Shows and renews the TLS certificates of routes and of the web console. Private keys are never returned.
     #[derive(Debug, Clone)]
     pub struct CertificateServiceClient<T> {
@@ -16651,13 +18099,14 @@ pub mod certificate_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             CertificateServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -16696,31 +18145,33 @@ pub mod certificate_service_client {
         pub async fn list_certificates(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCertificatesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListCertificatesResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.CertificateService/ListCertificates",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListCertificatesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.CertificateService/ListCertificates", request.into_request()).await
         }
         /// Starts an order for an automatic certificate now, even during a backoff. Does not wait for the result.
         pub async fn renew_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::RenewCertificateResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.CertificateService/RenewCertificate",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::RenewCertificateResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.CertificateService/RenewCertificate", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod certificate_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with CertificateServiceServer.
     #[async_trait]
@@ -16729,12 +18180,18 @@ pub mod certificate_service_server {
         async fn list_certificates(
             &self,
             request: tonic::Request<super::ListCertificatesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListCertificatesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListCertificatesResponse>,
+            tonic::Status,
+        >;
         /// Starts an order for an automatic certificate now, even during a backoff. Does not wait for the result.
         async fn renew_certificate(
             &self,
             request: tonic::Request<super::RenewCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::RenewCertificateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RenewCertificateResponse>,
+            tonic::Status,
+        >;
     }
     /// Shows and renews the TLS certificates of routes and of the web console. Private keys are never returned.
     #[derive(Debug)]
@@ -16758,7 +18215,10 @@ pub mod certificate_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -16802,7 +18262,10 @@ pub mod certificate_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -16813,21 +18276,31 @@ pub mod certificate_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.CertificateService/ListCertificates" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_certificates(it, req)),
-                ),
-                "/skein.v1.CertificateService/RenewCertificate" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::renew_certificate(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.CertificateService/ListCertificates" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_certificates(it, req)))
+                }
+                "/skein.v1.CertificateService/RenewCertificate" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::renew_certificate(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -16849,10 +18322,12 @@ pub mod certificate_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReplaceClusterKeyRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReplaceClusterKeyResponse {
     /// The cluster's new pin. Clients that have the previous pin update it automatically.
@@ -16863,7 +18338,8 @@ pub struct ReplaceClusterKeyResponse {
     pub outdated_files: ::prost::alloc::vec::Vec<OutdatedKeyFile>,
 }
 /// A key file that the master does not write to. The master stores the new key in its data directory instead.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct OutdatedKeyFile {
     /// Name of the master.
@@ -16876,49 +18352,61 @@ pub struct OutdatedKeyFile {
     #[prost(string, tag = "3")]
     pub new_path: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StoreClusterKeyRequest {
     /// The contents of a cluster.key file.
     #[prost(string, tag = "1")]
     pub cluster_key: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StoreClusterKeyResponse {
     /// Set if this master reads the current key from an operator-provided file.
     #[prost(message, optional, tag = "1")]
     pub outdated_file: ::core::option::Option<OutdatedKeyFile>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LockMastersRequest {
     /// Permanently unlock the key files instead of locking them.
     #[prost(bool, tag = "1")]
     pub off: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LockMastersResponse {
     /// The unlock key (sku_...), which appears only in this response. Empty if `off` is set.
     #[prost(string, tag = "1")]
     pub unlock_key: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UnlockMasterRequest {
     /// The unlock key (sku_...).
     #[prost(string, tag = "1")]
     pub unlock_key: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UnlockMasterResponse {}
 /// Generated client implementations.
 pub mod cluster_key_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Rotates the cluster key that all masters share, and locks it on their disks.
     #[derive(Debug, Clone)]
     pub struct ClusterKeyServiceClient<T> {
@@ -16947,13 +18435,14 @@ pub mod cluster_key_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ClusterKeyServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -16993,57 +18482,55 @@ pub mod cluster_key_service_client {
         pub async fn replace_cluster_key(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceClusterKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplaceClusterKeyResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterKeyService/ReplaceClusterKey",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceClusterKeyResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/ReplaceClusterKey", request.into_request()).await
         }
         /// Sends a master the key that may replace the current one. Returns once the key is on disk.
         pub async fn store_cluster_key(
             &mut self,
             request: impl tonic::IntoRequest<super::StoreClusterKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::StoreClusterKeyResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterKeyService/StoreClusterKey",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::StoreClusterKeyResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/StoreClusterKey", request.into_request()).await
         }
         /// Locks the key files of all masters with a new unlock key. From then on, a master that starts waits for
         /// UnlockMaster.
         pub async fn lock_masters(
             &mut self,
             request: impl tonic::IntoRequest<super::LockMastersRequest>,
-        ) -> std::result::Result<tonic::Response<super::LockMastersResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterKeyService/LockMasters",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::LockMastersResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/LockMasters", request.into_request()).await
         }
         /// Unlocks a master. A locked master accepts only this call, and only on its local socket. Fails with
         /// FAILED_PRECONDITION if the master is already running.
         pub async fn unlock_master(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockMasterRequest>,
-        ) -> std::result::Result<tonic::Response<super::UnlockMasterResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ClusterKeyService/UnlockMaster",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::UnlockMasterResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterKeyService/UnlockMaster", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod cluster_key_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterKeyServiceServer.
     #[async_trait]
@@ -17053,24 +18540,36 @@ pub mod cluster_key_service_server {
         async fn replace_cluster_key(
             &self,
             request: tonic::Request<super::ReplaceClusterKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplaceClusterKeyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceClusterKeyResponse>,
+            tonic::Status,
+        >;
         /// Sends a master the key that may replace the current one. Returns once the key is on disk.
         async fn store_cluster_key(
             &self,
             request: tonic::Request<super::StoreClusterKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::StoreClusterKeyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StoreClusterKeyResponse>,
+            tonic::Status,
+        >;
         /// Locks the key files of all masters with a new unlock key. From then on, a master that starts waits for
         /// UnlockMaster.
         async fn lock_masters(
             &self,
             request: tonic::Request<super::LockMastersRequest>,
-        ) -> std::result::Result<tonic::Response<super::LockMastersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LockMastersResponse>,
+            tonic::Status,
+        >;
         /// Unlocks a master. A locked master accepts only this call, and only on its local socket. Fails with
         /// FAILED_PRECONDITION if the master is already running.
         async fn unlock_master(
             &self,
             request: tonic::Request<super::UnlockMasterRequest>,
-        ) -> std::result::Result<tonic::Response<super::UnlockMasterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UnlockMasterResponse>,
+            tonic::Status,
+        >;
     }
     /// Rotates the cluster key that all masters share, and locks it on their disks.
     #[derive(Debug)]
@@ -17094,7 +18593,10 @@ pub mod cluster_key_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -17138,7 +18640,10 @@ pub mod cluster_key_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -17149,27 +18654,37 @@ pub mod cluster_key_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.ClusterKeyService/ReplaceClusterKey" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::replace_cluster_key(it, req)),
-                ),
-                "/skein.v1.ClusterKeyService/StoreClusterKey" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::store_cluster_key(it, req)),
-                ),
-                "/skein.v1.ClusterKeyService/LockMasters" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::lock_masters(it, req))),
-                "/skein.v1.ClusterKeyService/UnlockMaster" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::unlock_master(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.ClusterKeyService/ReplaceClusterKey" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::replace_cluster_key(it, req)))
+                }
+                "/skein.v1.ClusterKeyService/StoreClusterKey" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::store_cluster_key(it, req)))
+                }
+                "/skein.v1.ClusterKeyService/LockMasters" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::lock_masters(it, req)))
+                }
+                "/skein.v1.ClusterKeyService/UnlockMaster" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::unlock_master(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -17191,7 +18706,8 @@ pub mod cluster_key_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Config {
     /// Assigned by the cluster.
@@ -17213,7 +18729,8 @@ pub struct Config {
     #[prost(string, repeated, tag = "6")]
     pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ConfigSpec {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 64 characters.
@@ -17221,12 +18738,16 @@ pub struct ConfigSpec {
     pub name: ::prost::alloc::string::String,
     /// User-defined labels.
     #[prost(map = "string, string", tag = "2")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// At most 1,000 KiB.
     #[prost(bytes = "bytes", tag = "3")]
     pub content: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateConfigRequest {
     /// Required.
@@ -17240,7 +18761,8 @@ pub struct CreateConfigRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateConfigResponse {
     /// The config, without its content.
@@ -17256,7 +18778,8 @@ pub struct GetConfigRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetConfigResponse {
     /// The config, including its content and the services that use it.
@@ -17275,7 +18798,8 @@ pub struct ListConfigsRequest {
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListConfigsResponse {
     /// The configs, without their contents.
@@ -17285,7 +18809,8 @@ pub struct ListConfigsResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteConfigRequest {
     /// ID or name.
@@ -17299,14 +18824,21 @@ pub struct DeleteConfigRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteConfigResponse {}
 /// Generated client implementations.
 pub mod config_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages configs: files that services mount (ContainerSpec.configs) and that are delivered to the nodes that run those
     /// services. Configs are immutable; to change the content, create a config with a different name.
     #[derive(Debug, Clone)]
@@ -17328,18 +18860,22 @@ pub mod config_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ConfigServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ConfigServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ConfigServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -17378,48 +18914,54 @@ pub mod config_service_client {
         pub async fn create_config(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateConfigResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ConfigService/CreateConfig",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::CreateConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/CreateConfig", request.into_request()).await
         }
         /// Returns a config, including its content, by ID or name. Fails with NOT_FOUND if it does not exist.
         pub async fn get_config(
             &mut self,
             request: impl tonic::IntoRequest<super::GetConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetConfigResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/GetConfig", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/GetConfig", request.into_request()).await
         }
         /// Lists configs without their contents, sorted by ID.
         pub async fn list_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::ListConfigsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListConfigsResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/ListConfigs", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListConfigsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/ListConfigs", request.into_request()).await
         }
         /// Deletes a config. Fails with FAILED_PRECONDITION if a service references it in its current spec or in a generation
         /// retained for rollback. The error lists those services.
         pub async fn delete_config(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteConfigResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ConfigService/DeleteConfig",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ConfigService/DeleteConfig", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod config_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ConfigServiceServer.
     #[async_trait]
@@ -17428,23 +18970,35 @@ pub mod config_service_server {
         async fn create_config(
             &self,
             request: tonic::Request<super::CreateConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateConfigResponse>,
+            tonic::Status,
+        >;
         /// Returns a config, including its content, by ID or name. Fails with NOT_FOUND if it does not exist.
         async fn get_config(
             &self,
             request: tonic::Request<super::GetConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetConfigResponse>,
+            tonic::Status,
+        >;
         /// Lists configs without their contents, sorted by ID.
         async fn list_configs(
             &self,
             request: tonic::Request<super::ListConfigsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListConfigsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListConfigsResponse>,
+            tonic::Status,
+        >;
         /// Deletes a config. Fails with FAILED_PRECONDITION if a service references it in its current spec or in a generation
         /// retained for rollback. The error lists those services.
         async fn delete_config(
             &self,
             request: tonic::Request<super::DeleteConfigRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteConfigResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteConfigResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages configs: files that services mount (ContainerSpec.configs) and that are delivered to the nodes that run those
     /// services. Configs are immutable; to change the content, create a config with a different name.
@@ -17469,7 +19023,10 @@ pub mod config_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -17513,7 +19070,10 @@ pub mod config_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -17524,25 +19084,37 @@ pub mod config_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.ConfigService/CreateConfig" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::create_config(it, req)),
-                ),
-                "/skein.v1.ConfigService/GetConfig" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_config(it, req))),
-                "/skein.v1.ConfigService/ListConfigs" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_configs(it, req))),
-                "/skein.v1.ConfigService/DeleteConfig" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::delete_config(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.ConfigService/CreateConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_config(it, req)))
+                }
+                "/skein.v1.ConfigService/GetConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_config(it, req)))
+                }
+                "/skein.v1.ConfigService/ListConfigs" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_configs(it, req)))
+                }
+                "/skein.v1.ConfigService/DeleteConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_config(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -17599,7 +19171,8 @@ pub struct Event {
     pub cause: i32,
 }
 /// The object that an event is about, with its name at the time of the event.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Subject {
     /// cluster, service, instance or node.
@@ -17643,7 +19216,8 @@ pub struct ListEventsRequest {
     #[prost(string, repeated, tag = "8")]
     pub reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListEventsResponse {
     /// Latest first.
@@ -17656,7 +19230,8 @@ pub struct ListEventsResponse {
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchEventsRequest {
     /// Resume after this revision; 0 streams only new events.
@@ -17689,7 +19264,8 @@ pub mod watch_events_response {
     }
 }
 /// All events from one revision.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EventBatch {
     /// Pass this revision as after_revision to resume the watch.
@@ -17733,9 +19309,15 @@ impl Severity {
 }
 /// Generated client implementations.
 pub mod event_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Provides human-readable cluster events. The latest 10,000 are retained.
     #[derive(Debug, Clone)]
     pub struct EventServiceClient<T> {
@@ -17756,18 +19338,22 @@ pub mod event_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> EventServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> EventServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             EventServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -17806,9 +19392,11 @@ pub mod event_service_client {
         pub async fn list_events(
             &mut self,
             request: impl tonic::IntoRequest<super::ListEventsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListEventsResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.EventService/ListEvents", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListEventsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.EventService/ListEvents", request.into_request()).await
         }
         /// Streams events as they occur; see api.proto for the protocol. Without after_revision, the stream starts with
         /// `synced`.
@@ -17822,18 +19410,31 @@ pub mod event_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.EventService/WatchEvents");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.EventService/WatchEvents",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.EventService", "WatchEvents"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.EventService", "WatchEvents"));
             self.inner.server_streaming(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
 pub mod event_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with EventServiceServer.
     #[async_trait]
@@ -17842,18 +19443,25 @@ pub mod event_service_server {
         async fn list_events(
             &self,
             request: tonic::Request<super::ListEventsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListEventsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListEventsResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the WatchEvents method.
         type WatchEventsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchEventsResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams events as they occur; see api.proto for the protocol. Without after_revision, the stream starts with
         /// `synced`.
         async fn watch_events(
             &self,
             request: tonic::Request<super::WatchEventsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchEventsStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchEventsStream>,
+            tonic::Status,
+        >;
     }
     /// Provides human-readable cluster events. The latest 10,000 are retained.
     #[derive(Debug)]
@@ -17877,7 +19485,10 @@ pub mod event_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -17921,7 +19532,10 @@ pub mod event_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -17932,21 +19546,30 @@ pub mod event_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.EventService/ListEvents" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_events(it, req))),
+                "/skein.v1.EventService/ListEvents" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_events(it, req)))
+                }
                 "/skein.v1.EventService/WatchEvents" => {
                     #[allow(non_camel_case_types)]
                     struct WatchEventsSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::ServerStreamingService<super::WatchEventsRequest> for WatchEventsSvc<T> {
+                    impl<
+                        T: EventService,
+                    > tonic::server::ServerStreamingService<super::WatchEventsRequest>
+                    for WatchEventsSvc<T> {
                         type Response = super::WatchEventsResponse;
                         type ResponseStream = T::WatchEventsStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchEventsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as EventService>::watch_events(&inner, request).await };
+                            let fut = async move {
+                                <T as EventService>::watch_events(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -17972,13 +19595,25 @@ pub mod event_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -18000,24 +19635,28 @@ pub mod event_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateLoginCodeRequest {}
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateLoginCodeResponse {
     /// The code for StartSession (skl_...).
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartSessionRequest {
     /// A code from CreateLoginCode, or an invitation (skl_...).
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartSessionResponse {
     /// The token for the `authorization: Bearer ...` header.
@@ -18027,13 +19666,16 @@ pub struct StartSessionResponse {
     #[prost(message, optional, tag = "2")]
     pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EndSessionRequest {}
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct EndSessionResponse {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchClusterRequest {
     /// If set, watches services.
@@ -18050,7 +19692,8 @@ pub struct WatchClusterRequest {
     pub events: ::core::option::Option<WatchEventsRequest>,
 }
 /// The next messages of each watch. Each watch keeps its own order and revision.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchClusterResponse {
     /// As in WatchServices.
@@ -18070,7 +19713,10 @@ pub struct WatchClusterResponse {
 pub struct ReadComposeRequest {
     /// The contents of all files by relative path: the Compose files, `.env`, and the files that they refer to.
     #[prost(map = "string, bytes", tag = "1")]
-    pub files: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::bytes::Bytes>,
+    pub files: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::bytes::Bytes,
+    >,
     /// Paths of the Compose files in `files`. Later files override earlier ones. Required.
     #[prost(string, repeated, tag = "2")]
     pub compose_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -18079,8 +19725,10 @@ pub struct ReadComposeRequest {
     pub stack: ::prost::alloc::string::String,
     /// Values for variable substitution.
     #[prost(map = "string, string", tag = "4")]
-    pub variables:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub variables: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// How to read the files. Default: as a project if the stack is one or the file is a project's export, otherwise as
     /// Swarm does. A project cannot be read as Swarm does until it has been removed.
     #[prost(enumeration = "ComposeDialect", tag = "5")]
@@ -18094,7 +19742,8 @@ pub struct ReadComposeRequest {
     pub empty_directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// If any finding is an error, only `findings` is set.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReadComposeResponse {
     /// The stack name.
@@ -18117,7 +19766,8 @@ pub struct ReadComposeResponse {
     pub inactive_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A service of a Compose file.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ComposeService {
     /// The spec for ApplyService.
@@ -18128,10 +19778,14 @@ pub struct ComposeService {
     pub plan_spec: ::core::option::Option<ServiceSpec>,
     /// Where each field was set, by its path in API errors, such as spec.container.image. Use the longest matching path.
     #[prost(map = "string, message", tag = "3")]
-    pub origins: ::std::collections::HashMap<::prost::alloc::string::String, ComposePosition>,
+    pub origins: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ComposePosition,
+    >,
 }
 /// An error or a warning about a Compose file.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ComposeFinding {
     /// Whether the file is rejected.
@@ -18145,7 +19799,8 @@ pub struct ComposeFinding {
     pub message: ::prost::alloc::string::String,
 }
 /// A position in an uploaded file.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ComposePosition {
     /// The file's path.
@@ -18196,9 +19851,15 @@ impl ComposeDialect {
 }
 /// Generated client implementations.
 pub mod console_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Calls that the web console needs in addition to the rest of the API.
     #[derive(Debug, Clone)]
     pub struct ConsoleServiceClient<T> {
@@ -18219,18 +19880,22 @@ pub mod console_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ConsoleServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ConsoleServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ConsoleServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -18270,34 +19935,32 @@ pub mod console_service_client {
         pub async fn create_login_code(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateLoginCodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateLoginCodeResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ConsoleService/CreateLoginCode",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLoginCodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ConsoleService/CreateLoginCode", request.into_request()).await
         }
         /// Exchanges a code or an invitation for a session token. The session ends after 12 hours, or with the token that
         /// created the code. It can make calls that grant lasting access only in its first 10 minutes.
         pub async fn start_session(
             &mut self,
             request: impl tonic::IntoRequest<super::StartSessionRequest>,
-        ) -> std::result::Result<tonic::Response<super::StartSessionResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ConsoleService/StartSession",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::StartSessionResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ConsoleService/StartSession", request.into_request()).await
         }
         /// Revokes the caller's token if it belongs to a session.
         pub async fn end_session(
             &mut self,
             request: impl tonic::IntoRequest<super::EndSessionRequest>,
-        ) -> std::result::Result<tonic::Response<super::EndSessionResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.ConsoleService/EndSession", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::EndSessionResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ConsoleService/EndSession", request.into_request()).await
         }
         /// Combines up to four watches in one stream, which closes with the first error of any of them.
         pub async fn watch_cluster(
@@ -18310,30 +19973,41 @@ pub mod console_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.ConsoleService/WatchCluster");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.ConsoleService/WatchCluster",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.ConsoleService", "WatchCluster"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.ConsoleService", "WatchCluster"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Converts Compose files to specs without changing anything. Only the files and variables in the request are read.
         pub async fn read_compose(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadComposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadComposeResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.ConsoleService/ReadCompose",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ReadComposeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ConsoleService/ReadCompose", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod console_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ConsoleServiceServer.
     #[async_trait]
@@ -18343,33 +20017,49 @@ pub mod console_service_server {
         async fn create_login_code(
             &self,
             request: tonic::Request<super::CreateLoginCodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateLoginCodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLoginCodeResponse>,
+            tonic::Status,
+        >;
         /// Exchanges a code or an invitation for a session token. The session ends after 12 hours, or with the token that
         /// created the code. It can make calls that grant lasting access only in its first 10 minutes.
         async fn start_session(
             &self,
             request: tonic::Request<super::StartSessionRequest>,
-        ) -> std::result::Result<tonic::Response<super::StartSessionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StartSessionResponse>,
+            tonic::Status,
+        >;
         /// Revokes the caller's token if it belongs to a session.
         async fn end_session(
             &self,
             request: tonic::Request<super::EndSessionRequest>,
-        ) -> std::result::Result<tonic::Response<super::EndSessionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::EndSessionResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the WatchCluster method.
         type WatchClusterStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchClusterResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Combines up to four watches in one stream, which closes with the first error of any of them.
         async fn watch_cluster(
             &self,
             request: tonic::Request<super::WatchClusterRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchClusterStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchClusterStream>,
+            tonic::Status,
+        >;
         /// Converts Compose files to specs without changing anything. Only the files and variables in the request are read.
         async fn read_compose(
             &self,
             request: tonic::Request<super::ReadComposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadComposeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReadComposeResponse>,
+            tonic::Status,
+        >;
     }
     /// Calls that the web console needs in addition to the rest of the API.
     #[derive(Debug)]
@@ -18393,7 +20083,10 @@ pub mod console_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -18437,7 +20130,10 @@ pub mod console_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -18448,32 +20144,36 @@ pub mod console_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.ConsoleService/CreateLoginCode" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::create_login_code(it, req)),
-                ),
-                "/skein.v1.ConsoleService/StartSession" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::start_session(it, req)),
-                ),
-                "/skein.v1.ConsoleService/EndSession" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::end_session(it, req))),
+                "/skein.v1.ConsoleService/CreateLoginCode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_login_code(it, req)))
+                }
+                "/skein.v1.ConsoleService/StartSession" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::start_session(it, req)))
+                }
+                "/skein.v1.ConsoleService/EndSession" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::end_session(it, req)))
+                }
                 "/skein.v1.ConsoleService/WatchCluster" => {
                     #[allow(non_camel_case_types)]
                     struct WatchClusterSvc<T: ConsoleService>(pub Arc<T>);
-                    impl<T: ConsoleService> tonic::server::ServerStreamingService<super::WatchClusterRequest>
-                        for WatchClusterSvc<T>
-                    {
+                    impl<
+                        T: ConsoleService,
+                    > tonic::server::ServerStreamingService<super::WatchClusterRequest>
+                    for WatchClusterSvc<T> {
                         type Response = super::WatchClusterResponse;
                         type ResponseStream = T::WatchClusterStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchClusterRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ConsoleService>::watch_cluster(&inner, request).await };
+                            let fut = async move {
+                                <T as ConsoleService>::watch_cluster(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -18499,15 +20199,28 @@ pub mod console_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/skein.v1.ConsoleService/ReadCompose" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::read_compose(it, req))),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.ConsoleService/ReadCompose" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::read_compose(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -18529,10 +20242,12 @@ pub mod console_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListMetricBlocksRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListMetricBlocksResponse {
     /// The size of each block in bytes, by file name.
@@ -18542,14 +20257,16 @@ pub struct ListMetricBlocksResponse {
     #[prost(uint64, optional, tag = "2")]
     pub disk_free_bytes: ::core::option::Option<u64>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReadMetricBlockRequest {
     /// The file name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReadMetricBlockResponse {
     /// The next part of the file.
@@ -18558,9 +20275,15 @@ pub struct ReadMetricBlockResponse {
 }
 /// Generated client implementations.
 pub mod metric_block_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Internal API through which masters copy stored metrics from each other. It is served only on the cluster port.
     #[derive(Debug, Clone)]
     pub struct MetricBlockServiceClient<T> {
@@ -18589,13 +20312,14 @@ pub mod metric_block_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MetricBlockServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -18634,13 +20358,11 @@ pub mod metric_block_service_client {
         pub async fn list_metric_blocks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMetricBlocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMetricBlocksResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.MetricBlockService/ListMetricBlocks",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListMetricBlocksResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.MetricBlockService/ListMetricBlocks", request.into_request()).await
         }
         /// Returns the content of one block. Fails with NOT_FOUND if it has been replaced or is corrupt.
         pub async fn read_metric_block(
@@ -18653,18 +20375,33 @@ pub mod metric_block_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.MetricBlockService/ReadMetricBlock");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.MetricBlockService/ReadMetricBlock",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.MetricBlockService", "ReadMetricBlock"));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("skein.v1.MetricBlockService", "ReadMetricBlock"),
+                );
             self.inner.server_streaming(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
 pub mod metric_block_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MetricBlockServiceServer.
     #[async_trait]
@@ -18673,17 +20410,24 @@ pub mod metric_block_service_server {
         async fn list_metric_blocks(
             &self,
             request: tonic::Request<super::ListMetricBlocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMetricBlocksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListMetricBlocksResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ReadMetricBlock method.
         type ReadMetricBlockStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ReadMetricBlockResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Returns the content of one block. Fails with NOT_FOUND if it has been replaced or is corrupt.
         async fn read_metric_block(
             &self,
             request: tonic::Request<super::ReadMetricBlockRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ReadMetricBlockStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ReadMetricBlockStream>,
+            tonic::Status,
+        >;
     }
     /// Internal API through which masters copy stored metrics from each other. It is served only on the cluster port.
     #[derive(Debug)]
@@ -18707,7 +20451,10 @@ pub mod metric_block_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -18751,7 +20498,10 @@ pub mod metric_block_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -18762,27 +20512,34 @@ pub mod metric_block_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.MetricBlockService/ListMetricBlocks" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_metric_blocks(it, req)),
-                ),
+                "/skein.v1.MetricBlockService/ListMetricBlocks" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_metric_blocks(it, req)))
+                }
                 "/skein.v1.MetricBlockService/ReadMetricBlock" => {
                     #[allow(non_camel_case_types)]
                     struct ReadMetricBlockSvc<T: MetricBlockService>(pub Arc<T>);
-                    impl<T: MetricBlockService>
-                        tonic::server::ServerStreamingService<super::ReadMetricBlockRequest>
-                        for ReadMetricBlockSvc<T>
-                    {
+                    impl<
+                        T: MetricBlockService,
+                    > tonic::server::ServerStreamingService<
+                        super::ReadMetricBlockRequest,
+                    > for ReadMetricBlockSvc<T> {
                         type Response = super::ReadMetricBlockResponse;
                         type ResponseStream = T::ReadMetricBlockStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReadMetricBlockRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as MetricBlockService>::read_metric_block(&inner, request).await
+                                <T as MetricBlockService>::read_metric_block(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -18809,13 +20566,25 @@ pub mod metric_block_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -18837,7 +20606,8 @@ pub mod metric_block_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetMetricRequest {
     /// Name of the service being scaled.
@@ -18850,7 +20620,8 @@ pub struct GetMetricRequest {
     #[prost(string, tag = "3")]
     pub query: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, Copy, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetMetricResponse {
     /// The metric's value for the whole service. If the target uses average_value, return the total across instances.
@@ -18859,9 +20630,15 @@ pub struct GetMetricResponse {
 }
 /// Generated client implementations.
 pub mod metric_source_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Implement this service to provide an external metric for autoscaling. The leader calls it for every decision (every
     /// five seconds) with a three-second timeout. An error, NaN, infinity or a negative value marks the metric as
     /// unavailable, which blocks scale-down.
@@ -18884,18 +20661,22 @@ pub mod metric_source_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> MetricSourceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> MetricSourceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MetricSourceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -18933,15 +20714,23 @@ pub mod metric_source_client {
         pub async fn get_metric(
             &mut self,
             request: impl tonic::IntoRequest<super::GetMetricRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetMetricResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.MetricSource/GetMetric", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetMetricResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.MetricSource/GetMetric", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod metric_source_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MetricSourceServer.
     #[async_trait]
@@ -18949,7 +20738,10 @@ pub mod metric_source_server {
         async fn get_metric(
             &self,
             request: tonic::Request<super::GetMetricRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetMetricResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetMetricResponse>,
+            tonic::Status,
+        >;
     }
     /// Implement this service to provide an external metric for autoscaling. The leader calls it for every decision (every
     /// five seconds) with a three-second timeout. An error, NaN, infinity or a negative value marks the metric as
@@ -18975,7 +20767,10 @@ pub mod metric_source_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -19019,7 +20814,10 @@ pub mod metric_source_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -19030,15 +20828,28 @@ pub mod metric_source_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.MetricSource/GetMetric" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_metric(it, req))),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.MetricSource/GetMetric" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_metric(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -19060,7 +20871,8 @@ pub mod metric_source_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct QueryMetricsRequest {
     /// An expression in the subset of PromQL that alert rules use. Errors include the line and column.
@@ -19080,7 +20892,8 @@ pub struct QueryMetricsRequest {
     #[prost(bool, tag = "5")]
     pub peak: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct QueryMetricsResponse {
     /// Time of the first data point. Unset if nothing has been recorded yet.
@@ -19105,27 +20918,34 @@ pub struct QueryMetricsResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A time series.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MetricCurve {
     /// Includes __name__ if the expression is a plain selector.
     #[prost(map = "string, string", tag = "1")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// One value per step, oldest first. NaN means that there is no data.
     #[prost(double, repeated, tag = "2")]
     pub values: ::prost::alloc::vec::Vec<f64>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListMetricsRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListMetricsResponse {
     /// All metrics, including those that currently have no series.
     #[prost(message, repeated, tag = "1")]
     pub metrics: ::prost::alloc::vec::Vec<MetricName>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MetricName {
     /// The name to use in expressions.
@@ -19146,9 +20966,15 @@ pub struct MetricName {
 }
 /// Generated client implementations.
 pub mod metrics_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Queries time series recorded by the leader. Every master stores the 15-second samples of the last day, and five-minute
     /// summaries for 30 days by default. Per-instance metrics are kept for 15 minutes, only in the leader's memory.
     #[derive(Debug, Clone)]
@@ -19170,18 +20996,22 @@ pub mod metrics_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> MetricsServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> MetricsServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MetricsServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -19220,31 +21050,33 @@ pub mod metrics_service_client {
         pub async fn query_metrics(
             &mut self,
             request: impl tonic::IntoRequest<super::QueryMetricsRequest>,
-        ) -> std::result::Result<tonic::Response<super::QueryMetricsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.MetricsService/QueryMetrics",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::QueryMetricsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.MetricsService/QueryMetrics", request.into_request()).await
         }
         /// Lists all metrics that can be queried.
         pub async fn list_metrics(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMetricsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMetricsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.MetricsService/ListMetrics",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListMetricsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.MetricsService/ListMetrics", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod metrics_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MetricsServiceServer.
     #[async_trait]
@@ -19253,12 +21085,18 @@ pub mod metrics_service_server {
         async fn query_metrics(
             &self,
             request: tonic::Request<super::QueryMetricsRequest>,
-        ) -> std::result::Result<tonic::Response<super::QueryMetricsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::QueryMetricsResponse>,
+            tonic::Status,
+        >;
         /// Lists all metrics that can be queried.
         async fn list_metrics(
             &self,
             request: tonic::Request<super::ListMetricsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMetricsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListMetricsResponse>,
+            tonic::Status,
+        >;
     }
     /// Queries time series recorded by the leader. Every master stores the 15-second samples of the last day, and five-minute
     /// summaries for 30 days by default. Per-instance metrics are kept for 15 minutes, only in the leader's memory.
@@ -19283,7 +21121,10 @@ pub mod metrics_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -19327,7 +21168,10 @@ pub mod metrics_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -19338,19 +21182,31 @@ pub mod metrics_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.MetricsService/QueryMetrics" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::query_metrics(it, req)),
-                ),
-                "/skein.v1.MetricsService/ListMetrics" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_metrics(it, req))),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.MetricsService/QueryMetrics" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::query_metrics(it, req)))
+                }
+                "/skein.v1.MetricsService/ListMetrics" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_metrics(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -19372,7 +21228,8 @@ pub mod metrics_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Network {
     /// Unique in the cluster.
@@ -19391,7 +21248,8 @@ pub struct Network {
     #[prost(message, repeated, tag = "5")]
     pub services: ::prost::alloc::vec::Vec<AttachedService>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AttachedService {
     /// Name of the service.
@@ -19405,10 +21263,13 @@ pub struct AttachedService {
     pub address: ::prost::alloc::string::String,
     /// The names of its instances in the network, by address. Set only by GetNetwork.
     #[prost(map = "string, string", tag = "4")]
-    pub instances:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub instances: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNetworksRequest {
     /// Default: 100. Maximum: 1000.
@@ -19418,7 +21279,8 @@ pub struct ListNetworksRequest {
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListNetworksResponse {
     /// In no particular order.
@@ -19428,21 +21290,24 @@ pub struct ListNetworksResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetNetworkRequest {
     /// Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetNetworkResponse {
     /// The requested network.
     #[prost(message, optional, tag = "1")]
     pub network: ::core::option::Option<Network>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateNetworkRequest {
     /// Required.
@@ -19455,14 +21320,16 @@ pub struct CreateNetworkRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateNetworkResponse {
     /// The new network.
     #[prost(message, optional, tag = "1")]
     pub network: ::core::option::Option<Network>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteNetworkRequest {
     /// Required.
@@ -19475,7 +21342,8 @@ pub struct DeleteNetworkRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteNetworkResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -19493,7 +21361,8 @@ pub struct ExplainConnectionRequest {
     #[prost(enumeration = "Protocol", tag = "4")]
     pub protocol: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExplainConnectionResponse {
     /// In the order in which a connection passes them. Only the last one can have failed.
@@ -19506,7 +21375,8 @@ pub struct ExplainConnectionResponse {
     #[prost(string, tag = "3")]
     pub target_instance_id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ConnectionStep {
     /// What is checked, such as `name` or `network`.
@@ -19521,9 +21391,15 @@ pub struct ConnectionStep {
 }
 /// Generated client implementations.
 pub mod network_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the networks of a routed cluster. A network exists while a service lists it, or from CreateNetwork until
     /// DeleteNetwork.
     #[derive(Debug, Clone)]
@@ -19545,18 +21421,22 @@ pub mod network_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> NetworkServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> NetworkServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             NetworkServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -19595,63 +21475,63 @@ pub mod network_service_client {
         pub async fn list_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNetworksResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.NetworkService/ListNetworks",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListNetworksResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NetworkService/ListNetworks", request.into_request()).await
         }
         /// Returns a network with its services and their addresses.
         pub async fn get_network(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetNetworkResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.NetworkService/GetNetwork", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetNetworkResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NetworkService/GetNetwork", request.into_request()).await
         }
         /// Creates a network that services can join as an external network.
         pub async fn create_network(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNetworkResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.NetworkService/CreateNetwork",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNetworkResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NetworkService/CreateNetwork", request.into_request()).await
         }
         /// Deletes a network. Fails with FAILED_PRECONDITION while a service is in it.
         pub async fn delete_network(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteNetworkResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.NetworkService/DeleteNetwork",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteNetworkResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NetworkService/DeleteNetwork", request.into_request()).await
         }
         /// Derives from the cluster state whether a connection is allowed, and which path it takes. Sends no packets.
         pub async fn explain_connection(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainConnectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplainConnectionResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.NetworkService/ExplainConnection",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainConnectionResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NetworkService/ExplainConnection", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod network_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NetworkServiceServer.
     #[async_trait]
@@ -19660,27 +21540,42 @@ pub mod network_service_server {
         async fn list_networks(
             &self,
             request: tonic::Request<super::ListNetworksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNetworksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNetworksResponse>,
+            tonic::Status,
+        >;
         /// Returns a network with its services and their addresses.
         async fn get_network(
             &self,
             request: tonic::Request<super::GetNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetNetworkResponse>,
+            tonic::Status,
+        >;
         /// Creates a network that services can join as an external network.
         async fn create_network(
             &self,
             request: tonic::Request<super::CreateNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNetworkResponse>,
+            tonic::Status,
+        >;
         /// Deletes a network. Fails with FAILED_PRECONDITION while a service is in it.
         async fn delete_network(
             &self,
             request: tonic::Request<super::DeleteNetworkRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteNetworkResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteNetworkResponse>,
+            tonic::Status,
+        >;
         /// Derives from the cluster state whether a connection is allowed, and which path it takes. Sends no packets.
         async fn explain_connection(
             &self,
             request: tonic::Request<super::ExplainConnectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplainConnectionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainConnectionResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages the networks of a routed cluster. A network exists while a service lists it, or from CreateNetwork until
     /// DeleteNetwork.
@@ -19705,7 +21600,10 @@ pub mod network_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -19749,7 +21647,10 @@ pub mod network_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -19760,31 +21661,40 @@ pub mod network_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.NetworkService/ListNetworks" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_networks(it, req)),
-                ),
-                "/skein.v1.NetworkService/GetNetwork" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_network(it, req))),
-                "/skein.v1.NetworkService/CreateNetwork" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::create_network(it, req)),
-                ),
-                "/skein.v1.NetworkService/DeleteNetwork" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::delete_network(it, req)),
-                ),
-                "/skein.v1.NetworkService/ExplainConnection" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::explain_connection(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.NetworkService/ListNetworks" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_networks(it, req)))
+                }
+                "/skein.v1.NetworkService/GetNetwork" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_network(it, req)))
+                }
+                "/skein.v1.NetworkService/CreateNetwork" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_network(it, req)))
+                }
+                "/skein.v1.NetworkService/DeleteNetwork" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_network(it, req)))
+                }
+                "/skein.v1.NetworkService/ExplainConnection" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::explain_connection(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -19877,7 +21787,8 @@ pub struct OperationStep {
     #[prost(string, tag = "21")]
     pub activity: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreNodeRequest {
     /// Name or ID of the lost node. Required.
@@ -19899,7 +21810,8 @@ pub struct RestoreNodeRequest {
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreNodeResponse {
     /// The operation, or its preview.
@@ -19909,7 +21821,8 @@ pub struct RestoreNodeResponse {
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MoveDataRequest {
     /// Name of a stack or service. Required.
@@ -19934,14 +21847,16 @@ pub struct MoveDataRequest {
     #[prost(bool, tag = "7")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MoveDataResponse {
     /// The operation, or its preview.
     #[prost(message, optional, tag = "1")]
     pub operation: ::core::option::Option<Operation>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DrainNodeRequest {
     /// Name or ID of the node. Required.
@@ -19967,14 +21882,16 @@ pub struct DrainNodeRequest {
     #[prost(string, repeated, tag = "7")]
     pub avoid_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DrainNodeResponse {
     /// The operation, or its preview.
     #[prost(message, optional, tag = "1")]
     pub operation: ::core::option::Option<Operation>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RetireNodeRequest {
     /// Name or ID of the node. Required.
@@ -19993,45 +21910,52 @@ pub struct RetireNodeRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RetireNodeResponse {
     /// The operation, or its preview.
     #[prost(message, optional, tag = "1")]
     pub operation: ::core::option::Option<Operation>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetOperationRequest {
     /// ID, or unique ID prefix, of the operation. Required.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetOperationResponse {
     /// The operation.
     #[prost(message, optional, tag = "1")]
     pub operation: ::core::option::Option<Operation>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListOperationsRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListOperationsResponse {
     /// Latest first.
     #[prost(message, repeated, tag = "1")]
     pub operations: ::prost::alloc::vec::Vec<Operation>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CancelOperationRequest {
     /// ID, or unique ID prefix, of the operation. Required.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CancelOperationResponse {
     /// The operation after the call.
@@ -20146,9 +22070,15 @@ impl OperationState {
 }
 /// Generated client implementations.
 pub mod operation_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Starts and follows operations: requests with several steps, which the masters finish even if the caller disconnects
     /// or the leader changes. Deployers and restricted viewers see an operation only if all of its steps are about their
     /// stacks.
@@ -20179,13 +22109,14 @@ pub mod operation_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             OperationServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -20227,13 +22158,11 @@ pub mod operation_service_client {
         pub async fn restore_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreNodeResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.OperationService/RestoreNode",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreNodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/RestoreNode", request.into_request()).await
         }
         /// Moves the volumes of a stack or service to another node, along with the services that share them. After a failure,
         /// the services continue on the source. The original volumes are kept. While the operation is running, the same request
@@ -20241,9 +22170,11 @@ pub mod operation_service_client {
         pub async fn move_data(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveDataRequest>,
-        ) -> std::result::Result<tonic::Response<super::MoveDataResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/MoveData", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::MoveDataResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/MoveData", request.into_request()).await
         }
         /// Moves the data of highly available services off a node, one stack at a time, and then drains it as
         /// NodeService.UpdateNode does. If a move fails, the node is not drained. Activating the node cancels the operation.
@@ -20251,13 +22182,11 @@ pub mod operation_service_client {
         pub async fn drain_node(
             &mut self,
             request: impl tonic::IntoRequest<super::DrainNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DrainNodeResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.OperationService/DrainNode",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::DrainNodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/DrainNode", request.into_request()).await
         }
         /// Removes a working node: takes it out of traffic, moves all of its data, drains it, waits until other nodes have its
         /// backups and images, and removes the node and the master on its machine. Removing a master requires the admin role.
@@ -20268,56 +22197,54 @@ pub mod operation_service_client {
         pub async fn retire_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RetireNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RetireNodeResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.OperationService/RetireNode",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::RetireNodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/RetireNode", request.into_request()).await
         }
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
         pub async fn get_operation(
             &mut self,
             request: impl tonic::IntoRequest<super::GetOperationRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetOperationResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.OperationService/GetOperation",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetOperationResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/GetOperation", request.into_request()).await
         }
         /// Lists the running operations, and the last 20 that have finished.
         pub async fn list_operations(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOperationsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListOperationsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.OperationService/ListOperations",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListOperationsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/ListOperations", request.into_request()).await
         }
         /// Cancels the unfinished steps, except that a replica which has already moved still loads its dump. Does not wait for
         /// them, and has no effect if the operation has finished.
         pub async fn cancel_operation(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelOperationRequest>,
-        ) -> std::result::Result<tonic::Response<super::CancelOperationResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.OperationService/CancelOperation",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::CancelOperationResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/CancelOperation", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod operation_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with OperationServiceServer.
     #[async_trait]
@@ -20329,21 +22256,30 @@ pub mod operation_service_server {
         async fn restore_node(
             &self,
             request: tonic::Request<super::RestoreNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreNodeResponse>,
+            tonic::Status,
+        >;
         /// Moves the volumes of a stack or service to another node, along with the services that share them. After a failure,
         /// the services continue on the source. The original volumes are kept. While the operation is running, the same request
         /// returns it.
         async fn move_data(
             &self,
             request: tonic::Request<super::MoveDataRequest>,
-        ) -> std::result::Result<tonic::Response<super::MoveDataResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MoveDataResponse>,
+            tonic::Status,
+        >;
         /// Moves the data of highly available services off a node, one stack at a time, and then drains it as
         /// NodeService.UpdateNode does. If a move fails, the node is not drained. Activating the node cancels the operation.
         /// Fails with FAILED_PRECONDITION, and stops nothing, if some of the data cannot move.
         async fn drain_node(
             &self,
             request: tonic::Request<super::DrainNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DrainNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DrainNodeResponse>,
+            tonic::Status,
+        >;
         /// Removes a working node: takes it out of traffic, moves all of its data, drains it, waits until other nodes have its
         /// backups and images, and removes the node and the master on its machine. Removing a master requires the admin role.
         /// The first step that does not succeed cancels the others, and the node stays out of traffic until it is activated,
@@ -20353,23 +22289,35 @@ pub mod operation_service_server {
         async fn retire_node(
             &self,
             request: tonic::Request<super::RetireNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RetireNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RetireNodeResponse>,
+            tonic::Status,
+        >;
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
         async fn get_operation(
             &self,
             request: tonic::Request<super::GetOperationRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetOperationResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetOperationResponse>,
+            tonic::Status,
+        >;
         /// Lists the running operations, and the last 20 that have finished.
         async fn list_operations(
             &self,
             request: tonic::Request<super::ListOperationsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListOperationsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListOperationsResponse>,
+            tonic::Status,
+        >;
         /// Cancels the unfinished steps, except that a replica which has already moved still loads its dump. Does not wait for
         /// them, and has no effect if the operation has finished.
         async fn cancel_operation(
             &self,
             request: tonic::Request<super::CancelOperationRequest>,
-        ) -> std::result::Result<tonic::Response<super::CancelOperationResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CancelOperationResponse>,
+            tonic::Status,
+        >;
     }
     /// Starts and follows operations: requests with several steps, which the masters finish even if the caller disconnects
     /// or the leader changes. Deployers and restricted viewers see an operation only if all of its steps are about their
@@ -20395,7 +22343,10 @@ pub mod operation_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -20439,7 +22390,10 @@ pub mod operation_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -20450,33 +22404,46 @@ pub mod operation_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.OperationService/RestoreNode" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restore_node(it, req))),
-                "/skein.v1.OperationService/MoveData" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::move_data(it, req))),
-                "/skein.v1.OperationService/DrainNode" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::drain_node(it, req))),
-                "/skein.v1.OperationService/RetireNode" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::retire_node(it, req))),
-                "/skein.v1.OperationService/GetOperation" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_operation(it, req)),
-                ),
-                "/skein.v1.OperationService/ListOperations" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_operations(it, req)),
-                ),
-                "/skein.v1.OperationService/CancelOperation" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::cancel_operation(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.OperationService/RestoreNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restore_node(it, req)))
+                }
+                "/skein.v1.OperationService/MoveData" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::move_data(it, req)))
+                }
+                "/skein.v1.OperationService/DrainNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::drain_node(it, req)))
+                }
+                "/skein.v1.OperationService/RetireNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::retire_node(it, req)))
+                }
+                "/skein.v1.OperationService/GetOperation" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_operation(it, req)))
+                }
+                "/skein.v1.OperationService/ListOperations" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_operations(it, req)))
+                }
+                "/skein.v1.OperationService/CancelOperation" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::cancel_operation(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -20513,7 +22480,8 @@ pub struct Owner {
     #[prost(bool, tag = "4")]
     pub retained: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListOwnersRequest {
     /// Default: 100. Maximum: 1000.
@@ -20523,7 +22491,8 @@ pub struct ListOwnersRequest {
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListOwnersResponse {
     /// In no particular order.
@@ -20533,7 +22502,8 @@ pub struct ListOwnersResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetOwnerRequest {
     /// Required. Replaces the name's current stacks.
@@ -20546,7 +22516,8 @@ pub struct SetOwnerRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SetOwnerResponse {
     /// The stored owner.
@@ -20568,7 +22539,8 @@ pub struct DeleteOwnerRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteOwnerResponse {
     /// The new owner if the name is still in use; otherwise unset.
@@ -20576,7 +22548,8 @@ pub struct DeleteOwnerResponse {
     pub owner: ::core::option::Option<Owner>,
 }
 /// A name or setting that an object keeps, although its deployer is not allowed to add it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Exemption {
     /// The object, such as `service shop_web`.
@@ -20589,7 +22562,8 @@ pub struct Exemption {
     #[prost(string, tag = "3")]
     pub denial: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListExemptionsRequest {
     /// Default: 100. Maximum: 1000.
@@ -20599,7 +22573,8 @@ pub struct ListExemptionsRequest {
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListExemptionsResponse {
     /// In no particular order.
@@ -20667,9 +22642,15 @@ impl NameKind {
 }
 /// Generated client implementations.
 pub mod owner_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Shows and changes which stack a name belongs to. Deployers can use only the names of their own stacks.
     #[derive(Debug, Clone)]
     pub struct OwnerServiceClient<T> {
@@ -20690,18 +22671,22 @@ pub mod owner_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> OwnerServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> OwnerServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             OwnerServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -20740,43 +22725,53 @@ pub mod owner_service_client {
         pub async fn list_owners(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOwnersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListOwnersResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/ListOwners", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListOwnersResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/ListOwners", request.into_request()).await
         }
         /// Assigns a name to stacks. Services that already use the name keep it.
         pub async fn set_owner(
             &mut self,
             request: impl tonic::IntoRequest<super::SetOwnerRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetOwnerResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/SetOwner", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::SetOwnerResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/SetOwner", request.into_request()).await
         }
         /// Releases a name. If a service still uses it, the name returns to that service's stack.
         pub async fn delete_owner(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteOwnerRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteOwnerResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/DeleteOwner", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteOwnerResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/DeleteOwner", request.into_request()).await
         }
         /// Lists the names and settings that existing objects keep, but that their deployers could not create again.
         pub async fn list_exemptions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListExemptionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListExemptionsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.OwnerService/ListExemptions",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListExemptionsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/ListExemptions", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod owner_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with OwnerServiceServer.
     #[async_trait]
@@ -20785,22 +22780,34 @@ pub mod owner_service_server {
         async fn list_owners(
             &self,
             request: tonic::Request<super::ListOwnersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListOwnersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListOwnersResponse>,
+            tonic::Status,
+        >;
         /// Assigns a name to stacks. Services that already use the name keep it.
         async fn set_owner(
             &self,
             request: tonic::Request<super::SetOwnerRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetOwnerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetOwnerResponse>,
+            tonic::Status,
+        >;
         /// Releases a name. If a service still uses it, the name returns to that service's stack.
         async fn delete_owner(
             &self,
             request: tonic::Request<super::DeleteOwnerRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteOwnerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteOwnerResponse>,
+            tonic::Status,
+        >;
         /// Lists the names and settings that existing objects keep, but that their deployers could not create again.
         async fn list_exemptions(
             &self,
             request: tonic::Request<super::ListExemptionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListExemptionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListExemptionsResponse>,
+            tonic::Status,
+        >;
     }
     /// Shows and changes which stack a name belongs to. Deployers can use only the names of their own stacks.
     #[derive(Debug)]
@@ -20824,7 +22831,10 @@ pub mod owner_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -20868,7 +22878,10 @@ pub mod owner_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -20879,23 +22892,37 @@ pub mod owner_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.OwnerService/ListOwners" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_owners(it, req))),
-                "/skein.v1.OwnerService/SetOwner" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_owner(it, req))),
-                "/skein.v1.OwnerService/DeleteOwner" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_owner(it, req))),
-                "/skein.v1.OwnerService/ListExemptions" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_exemptions(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.OwnerService/ListOwners" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_owners(it, req)))
+                }
+                "/skein.v1.OwnerService/SetOwner" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_owner(it, req)))
+                }
+                "/skein.v1.OwnerService/DeleteOwner" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_owner(it, req)))
+                }
+                "/skein.v1.OwnerService/ListExemptions" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_exemptions(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -20918,7 +22945,8 @@ pub mod owner_service_server {
     }
 }
 /// A pool and its current state.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Pool {
     /// Assigned by the cluster.
@@ -20980,14 +23008,17 @@ pub struct Pool {
     pub node_capacity: ::core::option::Option<Resources>,
     /// What needs an operator's attention, keyed by machines, budget, repair, drain, replacement, unverified or service.
     #[prost(map = "string, string", tag = "20")]
-    pub obstacles:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub obstacles: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// When the leader last listed the provider's machines. Unset if that failed or has not happened yet.
     #[prost(message, optional, tag = "21")]
     pub listed_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// The desired configuration of a pool.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolSpec {
     /// Unique among pools: 1 to 40 characters from a-z A-Z 0-9 _ . -. Nodes carry it in the io.skein.pool label
@@ -21027,7 +23058,8 @@ pub struct PoolSpec {
     pub package: ::core::option::Option<PoolPackage>,
 }
 /// A Debian package or tarball of Skein.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolPackage {
     /// An HTTP or HTTPS URL that new machines can reach. Its path is redacted for viewers and deployers.
@@ -21038,7 +23070,8 @@ pub struct PoolPackage {
     pub sha256: ::prost::alloc::string::String,
 }
 /// Servers of one type in one location of Hetzner Cloud.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HetznerProvider {
     /// An API token with write access, usually {{secret:NAME}}. Required.
@@ -21091,12 +23124,14 @@ pub mod pool_provider {
     }
 }
 /// Nodes are added and removed manually. min and max are used only to report that there are too few or too many.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StaticProvider {}
 /// Executables in the masters' provider directory (skein-master run --provider-dir). Each command is a file name
 /// followed by arguments. See docs/operate/pool-providers.md for their input and output.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExecProvider {
     /// Adds a node. Required.
@@ -21111,11 +23146,14 @@ pub struct ExecProvider {
     /// Environment variables for all three commands. Names start with SKEIN_VAR_. Values and arguments can contain
     /// {{secret:NAME}}, and are redacted for viewers and deployers.
     #[prost(map = "string, string", tag = "4")]
-    pub environment:
-        ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub environment: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// A server that implements the Kubernetes Cluster Autoscaler's external gRPC protocol.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExternalGrpcProvider {
     /// Address (host:port) of the plaintext gRPC server.
@@ -21126,7 +23164,8 @@ pub struct ExternalGrpcProvider {
     pub group: ::prost::alloc::string::String,
 }
 /// Describes a future node. If cpu and memory are omitted, the provider must supply them.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeTemplate {
     /// Total resources of the machine.
@@ -21137,7 +23176,10 @@ pub struct NodeTemplate {
     pub reserved: ::core::option::Option<Resources>,
     /// Labels that the node's agent will have. Placement constraints are evaluated against them.
     #[prost(map = "string, string", tag = "3")]
-    pub labels: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Generic resources that the node will have.
     #[prost(message, repeated, tag = "4")]
     pub generic: ::prost::alloc::vec::Vec<GenericResource>,
@@ -21149,7 +23191,8 @@ pub struct NodeTemplate {
     pub arch: ::prost::alloc::string::String,
 }
 /// Unset fields are unlimited.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolLimits {
     /// Maximum total CPU across the pool's nodes.
@@ -21166,7 +23209,8 @@ pub struct PoolLimits {
     pub removed_per_hour: ::core::option::Option<u32>,
 }
 /// How quickly the pool reacts to demand. Unset fields use their defaults.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolPace {
     /// Minimum time between scaling up and scaling down, in either order. Default: 60 s.
@@ -21197,7 +23241,8 @@ pub struct PoolPace {
     pub billing_period: ::core::option::Option<::prost_types::Duration>,
 }
 /// A manual size override.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolSize {
     /// The number of nodes to keep.
@@ -21242,7 +23287,8 @@ pub struct PoolNode {
     pub unverified: bool,
 }
 /// An action or a failure in a pool's history.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PoolAction {
     /// When the action occurred, by the leader's clock.
@@ -21259,7 +23305,8 @@ pub struct PoolAction {
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ApplyPoolRequest {
     /// The name in the spec determines whether this is a create or an update. Required.
@@ -21276,7 +23323,8 @@ pub struct ApplyPoolRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ApplyPoolResponse {
     /// The state after the call or, with validate_only, the state that would result.
@@ -21286,24 +23334,28 @@ pub struct ApplyPoolResponse {
     #[prost(bool, tag = "2")]
     pub created: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetPoolRequest {
     /// ID or name.
     #[prost(string, tag = "1")]
     pub pool: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetPoolResponse {
     /// The pool, including its nodes.
     #[prost(message, optional, tag = "1")]
     pub pool: ::core::option::Option<Pool>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListPoolsRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListPoolsResponse {
     /// All pools. The list is not paginated.
@@ -21313,7 +23365,8 @@ pub struct ListPoolsResponse {
     #[prost(string, tag = "2")]
     pub max_hourly_cost: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeletePoolRequest {
     /// ID or name.
@@ -21333,10 +23386,12 @@ pub struct DeletePoolRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeletePoolResponse {}
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScalePoolRequest {
     /// ID or name.
@@ -21359,14 +23414,16 @@ pub struct ScalePoolRequest {
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScalePoolResponse {
     /// The pool, with the new size in `manual`.
     #[prost(message, optional, tag = "1")]
     pub pool: ::core::option::Option<Pool>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReplacePoolNodesRequest {
     /// ID or name.
@@ -21383,7 +23440,8 @@ pub struct ReplacePoolNodesRequest {
     #[prost(bool, tag = "4")]
     pub cancel: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReplacePoolNodesResponse {
     /// The pool, with the machines to replace marked as outdated.
@@ -21393,7 +23451,8 @@ pub struct ReplacePoolNodesResponse {
     #[prost(string, repeated, tag = "2")]
     pub restarts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CheckPoolRequest {
     /// ID or name.
@@ -21407,14 +23466,16 @@ pub struct CheckPoolRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CheckPoolResponse {
     /// Name of the machine. If a check was already in progress, this is its machine.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListPoolHistoryRequest {
     /// ID or name.
@@ -21424,14 +23485,16 @@ pub struct ListPoolHistoryRequest {
     #[prost(uint32, tag = "2")]
     pub limit: u32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListPoolHistoryResponse {
     /// Latest first.
     #[prost(message, repeated, tag = "1")]
     pub actions: ::prost::alloc::vec::Vec<PoolAction>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SimulatePoolsRequest {
     /// Pools to simulate. They replace existing pools with the same names, or are added to the existing pools.
@@ -21441,7 +23504,8 @@ pub struct SimulatePoolsRequest {
     #[prost(map = "string, uint32", tag = "2")]
     pub replicas: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SimulatePoolsResponse {
     /// All pools in the simulation.
@@ -21451,7 +23515,8 @@ pub struct SimulatePoolsResponse {
     #[prost(uint32, tag = "2")]
     pub unplaced: u32,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SimulatedPool {
     /// Name of the pool.
@@ -21522,9 +23587,15 @@ impl PoolPhase {
 }
 /// Generated client implementations.
 pub mod pool_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages node pools. A pool's provider adds nodes when instances do not fit and removes them when they are no longer
     /// needed.
     #[derive(Debug, Clone)]
@@ -21546,18 +23617,22 @@ pub mod pool_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> PoolServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PoolServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             PoolServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -21596,89 +23671,106 @@ pub mod pool_service_client {
         pub async fn apply_pool(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyPoolRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApplyPoolResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ApplyPool", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyPoolResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ApplyPool", request.into_request()).await
         }
         /// Returns a pool and its nodes by ID or name. Fails with NOT_FOUND if it does not exist.
         pub async fn get_pool(
             &mut self,
             request: impl tonic::IntoRequest<super::GetPoolRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetPoolResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::GetPoolResponse>,
+            tonic::Status,
+        > {
             crate::unary::call(&mut self.inner, "/skein.v1.PoolService/GetPool", request.into_request()).await
         }
         /// Lists pools, sorted by ID.
         pub async fn list_pools(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPoolsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPoolsResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ListPools", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListPoolsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ListPools", request.into_request()).await
         }
         /// Deletes a pool. Fails with FAILED_PRECONDITION if the pool has nodes, unless force is set, in which case the nodes
         /// are left unchanged.
         pub async fn delete_pool(
             &mut self,
             request: impl tonic::IntoRequest<super::DeletePoolRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeletePoolResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/DeletePool", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeletePoolResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/DeletePool", request.into_request()).await
         }
         /// Temporarily fixes a pool's number of nodes. The pool does not scale automatically during that time.
         pub async fn scale_pool(
             &mut self,
             request: impl tonic::IntoRequest<super::ScalePoolRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScalePoolResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ScalePool", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ScalePoolResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ScalePool", request.into_request()).await
         }
         /// Starts or cancels the replacement of a pool's current machines, one at a time.
         pub async fn replace_pool_nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplacePoolNodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplacePoolNodesResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.PoolService/ReplacePoolNodes",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ReplacePoolNodesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ReplacePoolNodes", request.into_request()).await
         }
         /// Requests one machine, which is deleted again once it has joined or failed. The pool's history shows the result.
         /// Fails with FAILED_PRECONDITION if the pool's limits do not allow another machine.
         pub async fn check_pool(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckPoolRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckPoolResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/CheckPool", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::CheckPoolResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/CheckPool", request.into_request()).await
         }
         /// Lists a pool's actions, latest first.
         pub async fn list_pool_history(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPoolHistoryRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPoolHistoryResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.PoolService/ListPoolHistory",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListPoolHistoryResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/ListPoolHistory", request.into_request()).await
         }
         /// Returns the nodes that would be added and removed now, optionally with different pools or replica counts. Has no
         /// side effects.
         pub async fn simulate_pools(
             &mut self,
             request: impl tonic::IntoRequest<super::SimulatePoolsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SimulatePoolsResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/SimulatePools", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::SimulatePoolsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.PoolService/SimulatePools", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod pool_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PoolServiceServer.
     #[async_trait]
@@ -21687,7 +23779,10 @@ pub mod pool_service_server {
         async fn apply_pool(
             &self,
             request: tonic::Request<super::ApplyPoolRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApplyPoolResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyPoolResponse>,
+            tonic::Status,
+        >;
         /// Returns a pool and its nodes by ID or name. Fails with NOT_FOUND if it does not exist.
         async fn get_pool(
             &self,
@@ -21697,40 +23792,61 @@ pub mod pool_service_server {
         async fn list_pools(
             &self,
             request: tonic::Request<super::ListPoolsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPoolsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListPoolsResponse>,
+            tonic::Status,
+        >;
         /// Deletes a pool. Fails with FAILED_PRECONDITION if the pool has nodes, unless force is set, in which case the nodes
         /// are left unchanged.
         async fn delete_pool(
             &self,
             request: tonic::Request<super::DeletePoolRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeletePoolResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeletePoolResponse>,
+            tonic::Status,
+        >;
         /// Temporarily fixes a pool's number of nodes. The pool does not scale automatically during that time.
         async fn scale_pool(
             &self,
             request: tonic::Request<super::ScalePoolRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScalePoolResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ScalePoolResponse>,
+            tonic::Status,
+        >;
         /// Starts or cancels the replacement of a pool's current machines, one at a time.
         async fn replace_pool_nodes(
             &self,
             request: tonic::Request<super::ReplacePoolNodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplacePoolNodesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReplacePoolNodesResponse>,
+            tonic::Status,
+        >;
         /// Requests one machine, which is deleted again once it has joined or failed. The pool's history shows the result.
         /// Fails with FAILED_PRECONDITION if the pool's limits do not allow another machine.
         async fn check_pool(
             &self,
             request: tonic::Request<super::CheckPoolRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckPoolResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckPoolResponse>,
+            tonic::Status,
+        >;
         /// Lists a pool's actions, latest first.
         async fn list_pool_history(
             &self,
             request: tonic::Request<super::ListPoolHistoryRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPoolHistoryResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListPoolHistoryResponse>,
+            tonic::Status,
+        >;
         /// Returns the nodes that would be added and removed now, optionally with different pools or replica counts. Has no
         /// side effects.
         async fn simulate_pools(
             &self,
             request: tonic::Request<super::SimulatePoolsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SimulatePoolsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SimulatePoolsResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages node pools. A pool's provider adds nodes when instances do not fit and removes them when they are no longer
     /// needed.
@@ -21755,7 +23871,10 @@ pub mod pool_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -21799,7 +23918,10 @@ pub mod pool_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -21810,37 +23932,52 @@ pub mod pool_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.PoolService/ApplyPool" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::apply_pool(it, req))),
-                "/skein.v1.PoolService/GetPool" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_pool(it, req))),
-                "/skein.v1.PoolService/ListPools" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_pools(it, req))),
-                "/skein.v1.PoolService/DeletePool" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_pool(it, req))),
-                "/skein.v1.PoolService/ScalePool" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::scale_pool(it, req))),
-                "/skein.v1.PoolService/ReplacePoolNodes" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::replace_pool_nodes(it, req)),
-                ),
-                "/skein.v1.PoolService/CheckPool" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::check_pool(it, req))),
-                "/skein.v1.PoolService/ListPoolHistory" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_pool_history(it, req)),
-                ),
-                "/skein.v1.PoolService/SimulatePools" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::simulate_pools(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.PoolService/ApplyPool" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::apply_pool(it, req)))
+                }
+                "/skein.v1.PoolService/GetPool" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_pool(it, req)))
+                }
+                "/skein.v1.PoolService/ListPools" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_pools(it, req)))
+                }
+                "/skein.v1.PoolService/DeletePool" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_pool(it, req)))
+                }
+                "/skein.v1.PoolService/ScalePool" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::scale_pool(it, req)))
+                }
+                "/skein.v1.PoolService/ReplacePoolNodes" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::replace_pool_nodes(it, req)))
+                }
+                "/skein.v1.PoolService/CheckPool" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::check_pool(it, req)))
+                }
+                "/skein.v1.PoolService/ListPoolHistory" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_pool_history(it, req)))
+                }
+                "/skein.v1.PoolService/SimulatePools" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::simulate_pools(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -21862,42 +23999,48 @@ pub mod pool_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AppendEntriesRequest {
     /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AppendEntriesResponse {
     /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VoteRequest {
     /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VoteResponse {
     /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PreVoteRequest {
     /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PreVoteResponse {
     /// Opaque; see RaftService.
@@ -21921,21 +24064,24 @@ pub mod install_snapshot_request {
         Chunk(::prost::bytes::Bytes),
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct InstallSnapshotResponse {
     /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetStateDigestRequest {
     /// Index of the log entry. Must be the latest index at which the masters compare their states.
     #[prost(uint64, tag = "1")]
     pub index: u64,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetStateDigestResponse {
     /// Unset if the member did not apply the entry in time or no longer has its state at that index.
@@ -21945,21 +24091,24 @@ pub struct GetStateDigestResponse {
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TransferLeaderRequest {
     /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TransferLeaderResponse {
     /// Opaque; see RaftService.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: ::prost::bytes::Bytes,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ProposeRequest {
     /// The command, encoded as MessagePack with named fields.
@@ -21974,7 +24123,8 @@ pub struct ProposeResponse {
 /// Nested message and enum types in `ProposeResponse`.
 pub mod propose_response {
     /// The command was applied on the leader.
-    #[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Debug)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     #[prost(skip_debug)]
     pub struct Committed {
         /// Index of the log entry.
@@ -21985,7 +24135,8 @@ pub mod propose_response {
         pub outcome: ::prost::bytes::Bytes,
     }
     /// The command is definitely not in the log, so it is safe to retry.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Debug)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     #[prost(skip_debug)]
     pub struct NotProposed {
         /// The leader's member ID as seen by this master; 0 if unknown.
@@ -21993,7 +24144,8 @@ pub mod propose_response {
         pub leader: u64,
     }
     /// The command may be in the log, so it can be retried only if it has a request ID.
-    #[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Debug)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     #[prost(skip_debug)]
     pub struct Unknown {
         /// A human-readable reason.
@@ -22013,10 +24165,12 @@ pub mod propose_response {
         Unknown(Unknown),
     }
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReadIndexRequest {}
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReadIndexResponse {
     /// Unset if this master is not the leader or could not confirm its leadership with a quorum in time.
@@ -22031,7 +24185,8 @@ pub struct ChangeMembersRequest {
 /// Nested message and enum types in `ChangeMembersRequest`.
 pub mod change_members_request {
     /// A master to add. It joins as a learner and is promoted to a voter once it has caught up.
-    #[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Debug)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     #[prost(skip_debug)]
     pub struct Add {
         /// Name that the new master was started with.
@@ -22057,7 +24212,8 @@ pub mod change_members_request {
         Lead(::prost::alloc::string::String),
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ChangeMembersResponse {
     /// Why the change was rejected. Empty if it was applied.
@@ -22069,9 +24225,15 @@ pub struct ChangeMembersResponse {
 }
 /// Generated client implementations.
 pub mod raft_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Internal API between masters, served on the cluster port.
     ///
     /// Every call carries the metadata `skein-formation` (16 hex digits that identify how the cluster was bootstrapped),
@@ -22100,18 +24262,22 @@ pub mod raft_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> RaftServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RaftServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             RaftServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -22151,7 +24317,9 @@ pub mod raft_service_client {
         /// heartbeat is a stream with a single request.
         pub async fn append_entries(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::AppendEntriesRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::AppendEntriesRequest,
+            >,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::AppendEntriesResponse>>,
             tonic::Status,
@@ -22159,11 +24327,18 @@ pub mod raft_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.RaftService/AppendEntries");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.RaftService/AppendEntries",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.RaftService", "AppendEntries"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.RaftService", "AppendEntries"));
             self.inner.streaming(req, path, codec).await
         }
         /// Requests a vote for a candidate. The vote is granted only after it has been persisted.
@@ -22177,23 +24352,38 @@ pub mod raft_service_client {
         pub async fn pre_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::PreVoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::PreVoteResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::PreVoteResponse>,
+            tonic::Status,
+        > {
             crate::unary::call(&mut self.inner, "/skein.v1.RaftService/PreVote", request.into_request()).await
         }
         /// Sends a snapshot as one `begin` message followed by `chunk` messages. Returns once the snapshot is persisted and
         /// installed. Fails with DATA_LOSS on a checksum mismatch, in which case the member keeps its existing state.
         pub async fn install_snapshot(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::InstallSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::InstallSnapshotResponse>, tonic::Status> {
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::InstallSnapshotRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<super::InstallSnapshotResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.RaftService/InstallSnapshot");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.RaftService/InstallSnapshot",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.RaftService", "InstallSnapshot"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.RaftService", "InstallSnapshot"));
             self.inner.client_streaming(req, path, codec).await
         }
         /// Returns a digest of the member's state immediately after a given log entry. The leader compares the digests of all
@@ -22201,54 +24391,63 @@ pub mod raft_service_client {
         pub async fn get_state_digest(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStateDigestRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStateDigestResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.RaftService/GetStateDigest",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetStateDigestResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/GetStateDigest", request.into_request()).await
         }
         /// Notifies a member that the leader is transferring leadership.
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeaderResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.RaftService/TransferLeader",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/TransferLeader", request.into_request()).await
         }
         /// Forwards a command to the leader in one hop. A master that is not the leader responds with `not_proposed`.
         pub async fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::ProposeResponse>,
+            tonic::Status,
+        > {
             crate::unary::call(&mut self.inner, "/skein.v1.RaftService/Propose", request.into_request()).await
         }
         /// Requests from the leader the log index that a follower must have applied before serving a linearizable read.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadIndexResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/ReadIndex", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ReadIndexResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/ReadIndex", request.into_request()).await
         }
         /// Forwards a membership change to the leader. Returns once the change is committed.
         pub async fn change_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeMembersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeMembersResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/ChangeMembers", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeMembersResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.RaftService/ChangeMembers", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod raft_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RaftServiceServer.
     #[async_trait]
@@ -22256,7 +24455,8 @@ pub mod raft_service_server {
         /// Server streaming response type for the AppendEntries method.
         type AppendEntriesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::AppendEntriesResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Replicates the log from the leader to one member. Requests are pipelined without waiting for responses, and
         /// responses arrive in request order. A response that reports a conflict or a higher vote closes the stream. A
@@ -22264,7 +24464,10 @@ pub mod raft_service_server {
         async fn append_entries(
             &self,
             request: tonic::Request<tonic::Streaming<super::AppendEntriesRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::AppendEntriesStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::AppendEntriesStream>,
+            tonic::Status,
+        >;
         /// Requests a vote for a candidate. The vote is granted only after it has been persisted.
         async fn vote(
             &self,
@@ -22280,18 +24483,27 @@ pub mod raft_service_server {
         async fn install_snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::InstallSnapshotRequest>>,
-        ) -> std::result::Result<tonic::Response<super::InstallSnapshotResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::InstallSnapshotResponse>,
+            tonic::Status,
+        >;
         /// Returns a digest of the member's state immediately after a given log entry. The leader compares the digests of all
         /// members.
         async fn get_state_digest(
             &self,
             request: tonic::Request<super::GetStateDigestRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStateDigestResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStateDigestResponse>,
+            tonic::Status,
+        >;
         /// Notifies a member that the leader is transferring leadership.
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeaderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        >;
         /// Forwards a command to the leader in one hop. A master that is not the leader responds with `not_proposed`.
         async fn propose(
             &self,
@@ -22301,12 +24513,18 @@ pub mod raft_service_server {
         async fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadIndexResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReadIndexResponse>,
+            tonic::Status,
+        >;
         /// Forwards a membership change to the leader. Returns once the change is committed.
         async fn change_members(
             &self,
             request: tonic::Request<super::ChangeMembersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeMembersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeMembersResponse>,
+            tonic::Status,
+        >;
     }
     /// Internal API between masters, served on the cluster port.
     ///
@@ -22338,7 +24556,10 @@ pub mod raft_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -22382,7 +24603,10 @@ pub mod raft_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -22396,17 +24620,26 @@ pub mod raft_service_server {
                 "/skein.v1.RaftService/AppendEntries" => {
                     #[allow(non_camel_case_types)]
                     struct AppendEntriesSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::StreamingService<super::AppendEntriesRequest> for AppendEntriesSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::StreamingService<super::AppendEntriesRequest>
+                    for AppendEntriesSvc<T> {
                         type Response = super::AppendEntriesResponse;
                         type ResponseStream = T::AppendEntriesStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::AppendEntriesRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::AppendEntriesRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as RaftService>::append_entries(&inner, request).await };
+                            let fut = async move {
+                                <T as RaftService>::append_entries(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -22435,23 +24668,32 @@ pub mod raft_service_server {
                 "/skein.v1.RaftService/Vote" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::vote(it, req)))
                 }
-                "/skein.v1.RaftService/PreVote" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::pre_vote(it, req))),
+                "/skein.v1.RaftService/PreVote" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::pre_vote(it, req)))
+                }
                 "/skein.v1.RaftService/InstallSnapshot" => {
                     #[allow(non_camel_case_types)]
                     struct InstallSnapshotSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::ClientStreamingService<super::InstallSnapshotRequest>
-                        for InstallSnapshotSvc<T>
-                    {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::ClientStreamingService<
+                        super::InstallSnapshotRequest,
+                    > for InstallSnapshotSvc<T> {
                         type Response = super::InstallSnapshotResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::InstallSnapshotRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::InstallSnapshotRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as RaftService>::install_snapshot(&inner, request).await };
+                            let fut = async move {
+                                <T as RaftService>::install_snapshot(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -22477,30 +24719,40 @@ pub mod raft_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/skein.v1.RaftService/GetStateDigest" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_state_digest(it, req)),
-                ),
-                "/skein.v1.RaftService/TransferLeader" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::transfer_leader(it, req)),
-                ),
+                "/skein.v1.RaftService/GetStateDigest" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_state_digest(it, req)))
+                }
+                "/skein.v1.RaftService/TransferLeader" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::transfer_leader(it, req)))
+                }
                 "/skein.v1.RaftService/Propose" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::propose(it, req)))
                 }
-                "/skein.v1.RaftService/ReadIndex" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::read_index(it, req))),
-                "/skein.v1.RaftService/ChangeMembers" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::change_members(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.RaftService/ReadIndex" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::read_index(it, req)))
+                }
+                "/skein.v1.RaftService/ChangeMembers" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::change_members(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -22522,7 +24774,8 @@ pub mod raft_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StopStackRequest {
     /// The name of the stack.
@@ -22542,14 +24795,16 @@ pub struct StopStackRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StopStackResponse {
     /// The selected services.
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<Service>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateContainersRequest {
     /// The name of the stack.
@@ -22565,7 +24820,8 @@ pub struct CreateContainersRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateContainersResponse {
     /// The selected services.
@@ -22573,7 +24829,8 @@ pub struct CreateContainersResponse {
     pub services: ::prost::alloc::vec::Vec<Service>,
 }
 /// How services start.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartOptions {
     /// Also runs the jobs and one-shot services again that have completed or failed.
@@ -22582,12 +24839,16 @@ pub struct StartOptions {
     /// New versions of a project's files: the reference of each pushed version, by the source of the mount.
     /// For the snapshot of a path at the project's home, the key is HomePath.path.
     #[prost(map = "string, string", tag = "2")]
-    pub files: ::std::collections::HashMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub files: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Names of services whose restart condition changes from none to on-failure, as after up --exit-code-from.
     #[prost(string, repeated, tag = "3")]
     pub restart_on_failure: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartStackRequest {
     /// The name of the stack.
@@ -22606,14 +24867,16 @@ pub struct StartStackRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StartStackResponse {
     /// The services that were started.
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<Service>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestartStackRequest {
     /// The name of the stack.
@@ -22635,14 +24898,16 @@ pub struct RestartStackRequest {
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestartStackResponse {
     /// The services that were restarted or started.
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<Service>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemoveStackRequest {
     /// The name of the stack.
@@ -22673,14 +24938,16 @@ pub struct RemoveStackRequest {
     #[prost(bool, tag = "8")]
     pub validate_only: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemoveStackResponse {
     /// The selected services that are being removed.
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<Service>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetStackProgressRequest {
     /// The name of the stack.
@@ -22690,7 +24957,8 @@ pub struct GetStackProgressRequest {
     #[prost(message, optional, tag = "2")]
     pub wait: ::core::option::Option<::prost_types::Duration>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetStackProgressResponse {
     /// No service is starting or stopping, and no removal is in progress. Check failures too.
@@ -22707,7 +24975,8 @@ pub struct GetStackProgressResponse {
     pub removal: ::core::option::Option<StackRemoval>,
 }
 /// What a removal has done besides removing services.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StackRemoval {
     /// The services are gone, and the lists are complete.
@@ -22821,7 +25090,8 @@ pub struct DeployedService {
     pub current_spec: ::core::option::Option<ServiceSpec>,
 }
 /// A config or secret that a deployment changed.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeployedFile {
     /// The name of the config or secret.
@@ -22835,7 +25105,8 @@ pub struct DeployedFile {
     pub version: u64,
 }
 /// Why a service made its deployment fail.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeploymentFailure {
     /// The name of the service.
@@ -22854,7 +25125,8 @@ pub struct DeploymentFailure {
     #[prost(string, repeated, tag = "5")]
     pub log: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeployStackRequest {
     /// The name of the stack. Required, unless the files in `compose` have one.
@@ -22929,7 +25201,8 @@ pub struct DeployStackRequest {
     pub renewal: ::core::option::Option<RenewalOptions>,
 }
 /// The steps that `skein compose up` adds to a deployment. They are committed with it, or not at all.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RenewalOptions {
     /// Removes a service whose mode changes, and creates it again. It keeps its named volumes; its anonymous ones are
@@ -22950,7 +25223,8 @@ pub struct RenewalOptions {
     pub restart_dependencies: ::prost::alloc::vec::Vec<RestartDependency>,
 }
 /// A dependency with which a service restarts. It has no effect unless the deployment lists both services.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestartDependency {
     /// The name of the dependent service.
@@ -22960,7 +25234,8 @@ pub struct RestartDependency {
     #[prost(string, tag = "2")]
     pub dependency: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeployStackResponse {
     /// The new deployment or, with validate_only, the one that would result.
@@ -22980,7 +25255,8 @@ pub struct DeployStackResponse {
     #[prost(message, repeated, tag = "5")]
     pub instances: ::prost::alloc::vec::Vec<PlannedInstance>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RollBackStackRequest {
     /// The name of the stack.
@@ -23005,7 +25281,8 @@ pub struct RollBackStackRequest {
     #[prost(bool, tag = "6")]
     pub accept_storage_change: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RollBackStackResponse {
     /// The new deployment or, with validate_only, the one that would result.
@@ -23033,7 +25310,8 @@ pub struct GetDeploymentRequest {
     #[prost(bool, tag = "6")]
     pub until_ready: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetDeploymentResponse {
     /// The requested deployment.
@@ -23052,7 +25330,8 @@ pub struct ListDeploymentsRequest {
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListDeploymentsResponse {
     /// Empty if the stack has not been deployed with DeployStack.
@@ -23068,7 +25347,8 @@ pub struct ListStacksRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListStacksResponse {
     /// Sorted by name.
@@ -23076,7 +25356,8 @@ pub struct ListStacksResponse {
     pub stacks: ::prost::alloc::vec::Vec<StackSummary>,
 }
 /// The totals of a stack's services, without the runs of scheduled jobs.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StackSummary {
     /// The name of the stack.
@@ -23182,9 +25463,15 @@ impl DeployedChange {
 }
 /// Generated client implementations.
 pub mod stack_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Deploys stacks as a whole, and keeps their histories.
     #[derive(Debug, Clone)]
     pub struct StackServiceClient<T> {
@@ -23205,18 +25492,22 @@ pub mod stack_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> StackServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StackServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             StackServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -23256,131 +25547,137 @@ pub mod stack_service_client {
         pub async fn deploy_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::DeployStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeployStackResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/DeployStack", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::DeployStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/DeployStack", request.into_request()).await
         }
         /// Starts a deployment that returns all services to an earlier one, restores those that were pruned, and removes those
         /// that were added. Volumes are kept. Jobs and pre_start steps do not run again.
         pub async fn roll_back_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::RollBackStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::RollBackStackResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.StackService/RollBackStack",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::RollBackStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RollBackStack", request.into_request()).await
         }
         /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
         /// RemoveStack, it returns once it is committed; use GetStackProgress to wait.
         pub async fn stop_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::StopStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::StopStackResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StopStack", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::StopStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StopStack", request.into_request()).await
         }
         /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
         /// before the start. Each gets a new instance, which stops once its container exists.
         pub async fn create_containers(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateContainersRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateContainersResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.StackService/CreateContainers",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::CreateContainersResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/CreateContainers", request.into_request()).await
         }
         /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
         /// deployment. Fails with NOT_FOUND if the stack has no services.
         pub async fn start_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::StartStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::StartStackResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StartStack", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::StartStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StartStack", request.into_request()).await
         }
         /// Restarts services with rolling updates, each after its dependencies, and starts stopped ones.
         pub async fn restart_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::RestartStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestartStackResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RestartStack", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::RestartStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RestartStack", request.into_request()).await
         }
         /// Stops services as StopStack does, and removes them. The history is deleted with the last one. Idempotent.
         pub async fn remove_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveStackResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RemoveStack", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RemoveStack", request.into_request()).await
         }
         /// Lists the stacks and Compose projects that have services.
         pub async fn list_stacks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListStacksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListStacksResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ListStacks", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListStacksResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ListStacks", request.into_request()).await
         }
         /// Reports which services of a stack are still starting or stopping, and the result of its removal.
         pub async fn get_stack_progress(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStackProgressRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStackProgressResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.StackService/GetStackProgress",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackProgressResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetStackProgress", request.into_request()).await
         }
         /// Predicts what the loss of each node would do to a stack, and changes nothing.
         pub async fn explain_availability(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainAvailabilityRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplainAvailabilityResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.StackService/ExplainAvailability",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainAvailabilityResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ExplainAvailability", request.into_request()).await
         }
         /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
         pub async fn get_deployment(
             &mut self,
             request: impl tonic::IntoRequest<super::GetDeploymentRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetDeploymentResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.StackService/GetDeployment",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeploymentResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetDeployment", request.into_request()).await
         }
         /// Lists the history of a stack, latest first. Each entry lists only the services that it changed.
         pub async fn list_deployments(
             &mut self,
             request: impl tonic::IntoRequest<super::ListDeploymentsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListDeploymentsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.StackService/ListDeployments",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListDeploymentsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ListDeployments", request.into_request()).await
         }
     }
 }
 /// Generated server implementations.
 pub mod stack_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with StackServiceServer.
     #[async_trait]
@@ -23390,66 +25687,102 @@ pub mod stack_service_server {
         async fn deploy_stack(
             &self,
             request: tonic::Request<super::DeployStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeployStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeployStackResponse>,
+            tonic::Status,
+        >;
         /// Starts a deployment that returns all services to an earlier one, restores those that were pruned, and removes those
         /// that were added. Volumes are kept. Jobs and pre_start steps do not run again.
         async fn roll_back_stack(
             &self,
             request: tonic::Request<super::RollBackStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::RollBackStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RollBackStackResponse>,
+            tonic::Status,
+        >;
         /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
         /// RemoveStack, it returns once it is committed; use GetStackProgress to wait.
         async fn stop_stack(
             &self,
             request: tonic::Request<super::StopStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::StopStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StopStackResponse>,
+            tonic::Status,
+        >;
         /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
         /// before the start. Each gets a new instance, which stops once its container exists.
         async fn create_containers(
             &self,
             request: tonic::Request<super::CreateContainersRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateContainersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateContainersResponse>,
+            tonic::Status,
+        >;
         /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
         /// deployment. Fails with NOT_FOUND if the stack has no services.
         async fn start_stack(
             &self,
             request: tonic::Request<super::StartStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::StartStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StartStackResponse>,
+            tonic::Status,
+        >;
         /// Restarts services with rolling updates, each after its dependencies, and starts stopped ones.
         async fn restart_stack(
             &self,
             request: tonic::Request<super::RestartStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestartStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RestartStackResponse>,
+            tonic::Status,
+        >;
         /// Stops services as StopStack does, and removes them. The history is deleted with the last one. Idempotent.
         async fn remove_stack(
             &self,
             request: tonic::Request<super::RemoveStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveStackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveStackResponse>,
+            tonic::Status,
+        >;
         /// Lists the stacks and Compose projects that have services.
         async fn list_stacks(
             &self,
             request: tonic::Request<super::ListStacksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListStacksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListStacksResponse>,
+            tonic::Status,
+        >;
         /// Reports which services of a stack are still starting or stopping, and the result of its removal.
         async fn get_stack_progress(
             &self,
             request: tonic::Request<super::GetStackProgressRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetStackProgressResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackProgressResponse>,
+            tonic::Status,
+        >;
         /// Predicts what the loss of each node would do to a stack, and changes nothing.
         async fn explain_availability(
             &self,
             request: tonic::Request<super::ExplainAvailabilityRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplainAvailabilityResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainAvailabilityResponse>,
+            tonic::Status,
+        >;
         /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
         async fn get_deployment(
             &self,
             request: tonic::Request<super::GetDeploymentRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetDeploymentResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeploymentResponse>,
+            tonic::Status,
+        >;
         /// Lists the history of a stack, latest first. Each entry lists only the services that it changed.
         async fn list_deployments(
             &self,
             request: tonic::Request<super::ListDeploymentsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListDeploymentsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListDeploymentsResponse>,
+            tonic::Status,
+        >;
     }
     /// Deploys stacks as a whole, and keeps their histories.
     #[derive(Debug)]
@@ -23473,7 +25806,10 @@ pub mod stack_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -23517,7 +25853,10 @@ pub mod stack_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -23528,51 +25867,61 @@ pub mod stack_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.StackService/DeployStack" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::deploy_stack(it, req))),
-                "/skein.v1.StackService/RollBackStack" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::roll_back_stack(it, req)),
-                ),
-                "/skein.v1.StackService/StopStack" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::stop_stack(it, req))),
-                "/skein.v1.StackService/CreateContainers" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::create_containers(it, req)),
-                ),
-                "/skein.v1.StackService/StartStack" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::start_stack(it, req))),
-                "/skein.v1.StackService/RestartStack" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::restart_stack(it, req)),
-                ),
-                "/skein.v1.StackService/RemoveStack" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_stack(it, req))),
-                "/skein.v1.StackService/ListStacks" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_stacks(it, req))),
-                "/skein.v1.StackService/GetStackProgress" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_stack_progress(it, req)),
-                ),
-                "/skein.v1.StackService/ExplainAvailability" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::explain_availability(it, req)),
-                ),
-                "/skein.v1.StackService/GetDeployment" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::get_deployment(it, req)),
-                ),
-                "/skein.v1.StackService/ListDeployments" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_deployments(it, req)),
-                ),
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                "/skein.v1.StackService/DeployStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::deploy_stack(it, req)))
+                }
+                "/skein.v1.StackService/RollBackStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::roll_back_stack(it, req)))
+                }
+                "/skein.v1.StackService/StopStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::stop_stack(it, req)))
+                }
+                "/skein.v1.StackService/CreateContainers" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_containers(it, req)))
+                }
+                "/skein.v1.StackService/StartStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::start_stack(it, req)))
+                }
+                "/skein.v1.StackService/RestartStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restart_stack(it, req)))
+                }
+                "/skein.v1.StackService/RemoveStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_stack(it, req)))
+                }
+                "/skein.v1.StackService/ListStacks" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_stacks(it, req)))
+                }
+                "/skein.v1.StackService/GetStackProgress" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_stack_progress(it, req)))
+                }
+                "/skein.v1.StackService/ExplainAvailability" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::explain_availability(it, req)))
+                }
+                "/skein.v1.StackService/GetDeployment" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_deployment(it, req)))
+                }
+                "/skein.v1.StackService/ListDeployments" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_deployments(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -23594,7 +25943,8 @@ pub mod stack_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ForgetVolumeBackupsRequest {
     /// Deletes this cluster's backups of the service with this name. It must have been removed, or have no backup policy.
@@ -23604,17 +25954,20 @@ pub struct ForgetVolumeBackupsRequest {
     #[prost(bool, tag = "2")]
     pub cluster_repository: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ForgetVolumeBackupsResponse {}
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumesRequest {
     /// Skip measuring the volumes, which can take five seconds.
     #[prost(bool, tag = "1")]
     pub omit_sizes: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumesResponse {
     /// Volumes on the nodes that responded.
@@ -23628,7 +25981,8 @@ pub struct ListVolumesResponse {
     pub host_paths: ::prost::alloc::vec::Vec<Volume>,
 }
 /// A node that did not report its volumes.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UnreachedNode {
     /// Name of the node.
@@ -23639,7 +25993,8 @@ pub struct UnreachedNode {
     pub reason: ::prost::alloc::string::String,
 }
 /// A volume in a node's container engine.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Volume {
     /// Unique only within its node.
@@ -23720,7 +26075,8 @@ pub struct ReplicationStatus {
     #[prost(bool, tag = "9")]
     pub converting: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PromoteVolumeRequest {
     /// Name of the volume. Required.
@@ -23730,7 +26086,8 @@ pub struct PromoteVolumeRequest {
     #[prost(bool, tag = "2")]
     pub accept_data_loss: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PromoteVolumeResponse {
     /// Name of the node that is now the primary.
@@ -23738,7 +26095,8 @@ pub struct PromoteVolumeResponse {
     pub node: ::prost::alloc::string::String,
 }
 /// Why data is not protected.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct BackupGap {
     /// Such as "backups are not enabled".
@@ -23748,7 +26106,8 @@ pub struct BackupGap {
     #[prost(string, tag = "2")]
     pub remedy: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemoveVolumeRequest {
     /// Name or ID of the node. Required.
@@ -23761,10 +26120,12 @@ pub struct RemoveVolumeRequest {
     #[prost(bool, tag = "3")]
     pub all_copies: bool,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemoveVolumeResponse {}
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CopyVolumeRequest {
     /// Name or ID of the source node. Required.
@@ -23803,7 +26164,8 @@ pub mod copy_volume_response {
         Copied(super::VolumeCopied),
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeCopied {
     /// The new volume, including the size of its files.
@@ -23814,7 +26176,8 @@ pub struct VolumeCopied {
     #[prost(string, tag = "2")]
     pub not_deleted: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MoveVolumesRequest {
     /// The name of a stack or of a service. Required. Services that share its data also move.
@@ -23830,7 +26193,8 @@ pub struct MoveVolumesRequest {
     #[prost(bool, tag = "4")]
     pub accept_storage_change: bool,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MoveVolumesResponse {
     /// The volumes that are being copied, separated by commas.
@@ -23843,7 +26207,8 @@ pub struct MoveVolumesResponse {
     #[prost(string, repeated, tag = "3")]
     pub moved_replicas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LocateProjectRequest {
     /// Name of the stack. Required.
@@ -23866,7 +26231,8 @@ pub struct LocateProjectRequest {
     pub temporary: bool,
 }
 /// A file or directory as the caller sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LocalFile {
     /// Absolute path without symbolic links.
@@ -23876,7 +26242,8 @@ pub struct LocalFile {
     #[prost(string, tag = "2")]
     pub identity: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LocateProjectResponse {
     /// The stack's home, if it has one.
@@ -23899,7 +26266,8 @@ pub struct LocateProjectResponse {
     pub services_elsewhere: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Where the cluster has a path of a project.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PathLocation {
     /// One of its mounts, if it has a home.
@@ -23921,7 +26289,8 @@ pub struct PathLocation {
     #[prost(bool, tag = "6")]
     pub visible: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SurveyStorageRequest {
     /// What to look for.
@@ -23934,7 +26303,8 @@ pub struct SurveyStorageRequest {
     #[prost(bool, tag = "3")]
     pub checks_replication: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SurveyStorageResponse {
     /// The nodes that responded.
@@ -23942,7 +26312,8 @@ pub struct SurveyStorageResponse {
     pub nodes: ::prost::alloc::vec::Vec<NodeStorage>,
 }
 /// The response of one node to a survey.
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct NodeStorage {
     /// ID of the node.
@@ -23958,7 +26329,8 @@ pub struct NodeStorage {
     #[prost(message, optional, tag = "4")]
     pub replication: ::core::option::Option<ReplicationSupport>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateVolumeBackupRequest {
     /// Name or ID of a service, or the name of a replica such as db.1. Required.
@@ -23994,7 +26366,8 @@ pub mod create_volume_backup_response {
         Error(::prost::alloc::string::String),
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumeBackupsRequest {
     /// Name or ID of a service, which can be a deleted one, or the name of a replica such as db.1. If empty, lists all
@@ -24005,7 +26378,8 @@ pub struct ListVolumeBackupsRequest {
     #[prost(bool, tag = "2")]
     pub all_clusters: bool,
 }
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumeBackupsResponse {
     /// Latest first.
@@ -24018,7 +26392,8 @@ pub struct ListVolumeBackupsResponse {
     #[prost(uint32, tag = "3")]
     pub other_clusters_backups: u32,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreVolumeBackupRequest {
     /// Name of the replica, such as db.1. Required. If its service does not exist, the volumes are created on `node`, where
@@ -24076,7 +26451,8 @@ pub mod restore_volume_backup_response {
         Restored(super::VolumesRestored),
     }
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumesRestored {
     /// Name of the node.
@@ -24089,20 +26465,24 @@ pub struct VolumesRestored {
     #[prost(string, repeated, tag = "3")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReleaseVolumesRequest {
     /// Name of the replica, such as db.1. Required.
     #[prost(string, tag = "1")]
     pub replica: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReleaseVolumesResponse {}
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumeTasksRequest {}
-#[derive(Debug, Clone, PartialEq, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumeTasksResponse {
     /// Latest first.
@@ -24110,7 +26490,8 @@ pub struct ListVolumeTasksResponse {
     pub tasks: ::prost::alloc::vec::Vec<VolumeTaskStatus>,
 }
 /// A backup, restore, copy, prune or verification.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeTaskStatus {
     /// Unique in the cluster.
@@ -24144,21 +26525,24 @@ pub struct VolumeTaskStatus {
     #[prost(string, tag = "10")]
     pub message: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CancelVolumeTaskRequest {
     /// ID, or unique ID prefix, of the task. Required.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
 }
-#[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CancelVolumeTaskResponse {
     /// The task after the call.
     #[prost(message, optional, tag = "1")]
     pub task: ::core::option::Option<VolumeTaskStatus>,
 }
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VerifyVolumeBackupsRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -24225,9 +26609,15 @@ impl ReplicationState {
 }
 /// Generated client implementations.
 pub mod volume_service_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages the volumes in the nodes' container engines, and their backups. ClusterConfig.volume_backups specifies where
     /// backups are stored. If it is not set, calls that need the repository fail with FAILED_PRECONDITION and the reason
     /// NO_REPOSITORY.
@@ -24250,18 +26640,22 @@ pub mod volume_service_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> VolumeServiceClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> VolumeServiceClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             VolumeServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -24300,22 +26694,22 @@ pub mod volume_service_client {
         pub async fn list_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListVolumesResponse>, tonic::Status> {
-            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ListVolumes", request.into_request())
-                .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ListVolumes", request.into_request()).await
         }
         /// Deletes a volume and its contents. Fails with FAILED_PRECONDITION if a container is using the volume or it holds a
         /// replica's data.
         pub async fn remove_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveVolumeResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.VolumeService/RemoveVolume",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveVolumeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/RemoveVolume", request.into_request()).await
         }
         /// Copies a volume to a new volume on the same node or another node. The data is transferred through the backup
         /// repository. Fails with ALREADY_EXISTS if the destination node has a volume with the new name. The copy continues if
@@ -24330,11 +26724,18 @@ pub mod volume_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.VolumeService/CopyVolume");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.VolumeService/CopyVolume",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.VolumeService", "CopyVolume"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.VolumeService", "CopyVolume"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Copies the volumes of stopped services to another node, where the services then start. Either all of them switch to
@@ -24350,11 +26751,18 @@ pub mod volume_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.VolumeService/MoveVolumes");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.VolumeService/MoveVolumes",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.VolumeService", "MoveVolumes"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.VolumeService", "MoveVolumes"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Makes a replicated volume available while one of its nodes is lost, and the masters cannot tell that the other has
@@ -24362,38 +26770,32 @@ pub mod volume_service_client {
         pub async fn promote_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::PromoteVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::PromoteVolumeResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.VolumeService/PromoteVolume",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteVolumeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/PromoteVolume", request.into_request()).await
         }
         /// Reports which nodes have these volumes and host paths, and who can write to them. The masters do this before a
         /// service starts to use them.
         pub async fn survey_storage(
             &mut self,
             request: impl tonic::IntoRequest<super::SurveyStorageRequest>,
-        ) -> std::result::Result<tonic::Response<super::SurveyStorageResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.VolumeService/SurveyStorage",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::SurveyStorageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/SurveyStorage", request.into_request()).await
         }
         /// Reports where the cluster has the paths of a Compose project, and whether the caller's checkout is on a node.
         pub async fn locate_project(
             &mut self,
             request: impl tonic::IntoRequest<super::LocateProjectRequest>,
-        ) -> std::result::Result<tonic::Response<super::LocateProjectResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.VolumeService/LocateProject",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::LocateProjectResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/LocateProject", request.into_request()).await
         }
         /// Backs up the volumes of one replica, or of all replicas of a service, one at a time. The backup continues if the
         /// caller cancels the call.
@@ -24407,24 +26809,29 @@ pub mod volume_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.VolumeService/CreateVolumeBackup");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.VolumeService/CreateVolumeBackup",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.VolumeService", "CreateVolumeBackup"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.VolumeService", "CreateVolumeBackup"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Lists volume backups, optionally for one service or replica, latest first.
         pub async fn list_volume_backups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListVolumeBackupsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListVolumeBackupsResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.VolumeService/ListVolumeBackups",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeBackupsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ListVolumeBackups", request.into_request()).await
         }
         /// Stops a replica, restores a backup into its volumes, and restarts it on the node that holds them. The restore
         /// continues if the caller cancels the call or the leader changes. If it fails, the replica stays stopped until it is
@@ -24439,48 +26846,51 @@ pub mod volume_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.VolumeService/RestoreVolumeBackup");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.VolumeService/RestoreVolumeBackup",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.VolumeService", "RestoreVolumeBackup"));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("skein.v1.VolumeService", "RestoreVolumeBackup"),
+                );
             self.inner.server_streaming(req, path, codec).await
         }
         /// After a failed restore, lets the replica run with the volumes in their current state.
         pub async fn release_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleaseVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReleaseVolumesResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.VolumeService/ReleaseVolumes",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseVolumesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ReleaseVolumes", request.into_request()).await
         }
         /// Lists active and recently finished volume tasks, latest first.
         pub async fn list_volume_tasks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListVolumeTasksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListVolumeTasksResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.VolumeService/ListVolumeTasks",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeTasksResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ListVolumeTasks", request.into_request()).await
         }
         /// Cancels a task. Has no effect if the task has finished.
         pub async fn cancel_volume_task(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelVolumeTaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::CancelVolumeTaskResponse>, tonic::Status> {
-            crate::unary::call(
-                &mut self.inner,
-                "/skein.v1.VolumeService/CancelVolumeTask",
-                request.into_request(),
-            )
-            .await
+        ) -> std::result::Result<
+            tonic::Response<super::CancelVolumeTaskResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/CancelVolumeTask", request.into_request()).await
         }
         /// Checks that no backup of this cluster lacks data, and reads back a sample of each replica's latest backup. The
         /// masters also do this once a day. Fails with FAILED_PRECONDITION if a backup is corrupt.
@@ -24494,11 +26904,20 @@ pub mod volume_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.VolumeService/VerifyVolumeBackups");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.VolumeService/VerifyVolumeBackups",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.VolumeService", "VerifyVolumeBackups"));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("skein.v1.VolumeService", "VerifyVolumeBackups"),
+                );
             self.inner.server_streaming(req, path, codec).await
         }
         /// Deletes backups permanently. Sends one response when they are gone.
@@ -24512,18 +26931,33 @@ pub mod volume_service_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.v1.VolumeService/ForgetVolumeBackups");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.VolumeService/ForgetVolumeBackups",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skein.v1.VolumeService", "ForgetVolumeBackups"));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("skein.v1.VolumeService", "ForgetVolumeBackups"),
+                );
             self.inner.server_streaming(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
 pub mod volume_service_server {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with VolumeServiceServer.
     #[async_trait]
@@ -24532,17 +26966,24 @@ pub mod volume_service_server {
         async fn list_volumes(
             &self,
             request: tonic::Request<super::ListVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListVolumesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumesResponse>,
+            tonic::Status,
+        >;
         /// Deletes a volume and its contents. Fails with FAILED_PRECONDITION if a container is using the volume or it holds a
         /// replica's data.
         async fn remove_volume(
             &self,
             request: tonic::Request<super::RemoveVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveVolumeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveVolumeResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the CopyVolume method.
         type CopyVolumeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::CopyVolumeResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Copies a volume to a new volume on the same node or another node. The data is transferred through the backup
         /// repository. Fails with ALREADY_EXISTS if the destination node has a volume with the new name. The copy continues if
@@ -24554,7 +26995,8 @@ pub mod volume_service_server {
         /// Server streaming response type for the MoveVolumes method.
         type MoveVolumesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::MoveVolumesResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Copies the volumes of stopped services to another node, where the services then start. Either all of them switch to
         /// the copies, or none. The originals remain as stale copies. The move continues if the caller cancels the call.
@@ -24562,44 +27004,70 @@ pub mod volume_service_server {
         async fn move_volumes(
             &self,
             request: tonic::Request<super::MoveVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<Self::MoveVolumesStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::MoveVolumesStream>,
+            tonic::Status,
+        >;
         /// Makes a replicated volume available while one of its nodes is lost, and the masters cannot tell that the other has
         /// every write. Fails with FAILED_PRECONDITION if the volume is mounted, or if no node that is up has a complete copy.
         async fn promote_volume(
             &self,
             request: tonic::Request<super::PromoteVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::PromoteVolumeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteVolumeResponse>,
+            tonic::Status,
+        >;
         /// Reports which nodes have these volumes and host paths, and who can write to them. The masters do this before a
         /// service starts to use them.
         async fn survey_storage(
             &self,
             request: tonic::Request<super::SurveyStorageRequest>,
-        ) -> std::result::Result<tonic::Response<super::SurveyStorageResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SurveyStorageResponse>,
+            tonic::Status,
+        >;
         /// Reports where the cluster has the paths of a Compose project, and whether the caller's checkout is on a node.
         async fn locate_project(
             &self,
             request: tonic::Request<super::LocateProjectRequest>,
-        ) -> std::result::Result<tonic::Response<super::LocateProjectResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::LocateProjectResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the CreateVolumeBackup method.
         type CreateVolumeBackupStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::CreateVolumeBackupResponse, tonic::Status>,
-            > + std::marker::Send
+                Item = std::result::Result<
+                    super::CreateVolumeBackupResponse,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
             + 'static;
         /// Backs up the volumes of one replica, or of all replicas of a service, one at a time. The backup continues if the
         /// caller cancels the call.
         async fn create_volume_backup(
             &self,
             request: tonic::Request<super::CreateVolumeBackupRequest>,
-        ) -> std::result::Result<tonic::Response<Self::CreateVolumeBackupStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::CreateVolumeBackupStream>,
+            tonic::Status,
+        >;
         /// Lists volume backups, optionally for one service or replica, latest first.
         async fn list_volume_backups(
             &self,
             request: tonic::Request<super::ListVolumeBackupsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListVolumeBackupsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeBackupsResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the RestoreVolumeBackup method.
         type RestoreVolumeBackupStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::RestoreVolumeBackupResponse, tonic::Status>,
-            > + std::marker::Send
+                Item = std::result::Result<
+                    super::RestoreVolumeBackupResponse,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
             + 'static;
         /// Stops a replica, restores a backup into its volumes, and restarts it on the node that holds them. The restore
         /// continues if the caller cancels the call or the leader changes. If it fails, the replica stays stopped until it is
@@ -24607,43 +27075,69 @@ pub mod volume_service_server {
         async fn restore_volume_backup(
             &self,
             request: tonic::Request<super::RestoreVolumeBackupRequest>,
-        ) -> std::result::Result<tonic::Response<Self::RestoreVolumeBackupStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::RestoreVolumeBackupStream>,
+            tonic::Status,
+        >;
         /// After a failed restore, lets the replica run with the volumes in their current state.
         async fn release_volumes(
             &self,
             request: tonic::Request<super::ReleaseVolumesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReleaseVolumesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseVolumesResponse>,
+            tonic::Status,
+        >;
         /// Lists active and recently finished volume tasks, latest first.
         async fn list_volume_tasks(
             &self,
             request: tonic::Request<super::ListVolumeTasksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListVolumeTasksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeTasksResponse>,
+            tonic::Status,
+        >;
         /// Cancels a task. Has no effect if the task has finished.
         async fn cancel_volume_task(
             &self,
             request: tonic::Request<super::CancelVolumeTaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::CancelVolumeTaskResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CancelVolumeTaskResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the VerifyVolumeBackups method.
         type VerifyVolumeBackupsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::VerifyVolumeBackupsResponse, tonic::Status>,
-            > + std::marker::Send
+                Item = std::result::Result<
+                    super::VerifyVolumeBackupsResponse,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
             + 'static;
         /// Checks that no backup of this cluster lacks data, and reads back a sample of each replica's latest backup. The
         /// masters also do this once a day. Fails with FAILED_PRECONDITION if a backup is corrupt.
         async fn verify_volume_backups(
             &self,
             request: tonic::Request<super::VerifyVolumeBackupsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::VerifyVolumeBackupsStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::VerifyVolumeBackupsStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the ForgetVolumeBackups method.
         type ForgetVolumeBackupsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ForgetVolumeBackupsResponse, tonic::Status>,
-            > + std::marker::Send
+                Item = std::result::Result<
+                    super::ForgetVolumeBackupsResponse,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
             + 'static;
         /// Deletes backups permanently. Sends one response when they are gone.
         async fn forget_volume_backups(
             &self,
             request: tonic::Request<super::ForgetVolumeBackupsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ForgetVolumeBackupsStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::ForgetVolumeBackupsStream>,
+            tonic::Status,
+        >;
     }
     /// Manages the volumes in the nodes' container engines, and their backups. ClusterConfig.volume_backups specifies where
     /// backups are stored. If it is not set, calls that need the repository fail with FAILED_PRECONDITION and the reason
@@ -24669,7 +27163,10 @@ pub mod volume_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -24713,7 +27210,10 @@ pub mod volume_service_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -24724,25 +27224,33 @@ pub mod volume_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
-                "/skein.v1.VolumeService/ListVolumes" => server
-                    .answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_volumes(it, req))),
-                "/skein.v1.VolumeService/RemoveVolume" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::remove_volume(it, req)),
-                ),
+                "/skein.v1.VolumeService/ListVolumes" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_volumes(it, req)))
+                }
+                "/skein.v1.VolumeService/RemoveVolume" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_volume(it, req)))
+                }
                 "/skein.v1.VolumeService/CopyVolume" => {
                     #[allow(non_camel_case_types)]
                     struct CopyVolumeSvc<T: VolumeService>(pub Arc<T>);
-                    impl<T: VolumeService> tonic::server::ServerStreamingService<super::CopyVolumeRequest> for CopyVolumeSvc<T> {
+                    impl<
+                        T: VolumeService,
+                    > tonic::server::ServerStreamingService<super::CopyVolumeRequest>
+                    for CopyVolumeSvc<T> {
                         type Response = super::CopyVolumeResponse;
                         type ResponseStream = T::CopyVolumeStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CopyVolumeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as VolumeService>::copy_volume(&inner, request).await };
+                            let fut = async move {
+                                <T as VolumeService>::copy_volume(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -24771,19 +27279,24 @@ pub mod volume_service_server {
                 "/skein.v1.VolumeService/MoveVolumes" => {
                     #[allow(non_camel_case_types)]
                     struct MoveVolumesSvc<T: VolumeService>(pub Arc<T>);
-                    impl<T: VolumeService> tonic::server::ServerStreamingService<super::MoveVolumesRequest>
-                        for MoveVolumesSvc<T>
-                    {
+                    impl<
+                        T: VolumeService,
+                    > tonic::server::ServerStreamingService<super::MoveVolumesRequest>
+                    for MoveVolumesSvc<T> {
                         type Response = super::MoveVolumesResponse;
                         type ResponseStream = T::MoveVolumesStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MoveVolumesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as VolumeService>::move_volumes(&inner, request).await };
+                            let fut = async move {
+                                <T as VolumeService>::move_volumes(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -24809,35 +27322,37 @@ pub mod volume_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/skein.v1.VolumeService/PromoteVolume" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::promote_volume(it, req)),
-                ),
-                "/skein.v1.VolumeService/SurveyStorage" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::survey_storage(it, req)),
-                ),
-                "/skein.v1.VolumeService/LocateProject" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::locate_project(it, req)),
-                ),
+                "/skein.v1.VolumeService/PromoteVolume" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::promote_volume(it, req)))
+                }
+                "/skein.v1.VolumeService/SurveyStorage" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::survey_storage(it, req)))
+                }
+                "/skein.v1.VolumeService/LocateProject" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::locate_project(it, req)))
+                }
                 "/skein.v1.VolumeService/CreateVolumeBackup" => {
                     #[allow(non_camel_case_types)]
                     struct CreateVolumeBackupSvc<T: VolumeService>(pub Arc<T>);
-                    impl<T: VolumeService>
-                        tonic::server::ServerStreamingService<super::CreateVolumeBackupRequest>
-                        for CreateVolumeBackupSvc<T>
-                    {
+                    impl<
+                        T: VolumeService,
+                    > tonic::server::ServerStreamingService<
+                        super::CreateVolumeBackupRequest,
+                    > for CreateVolumeBackupSvc<T> {
                         type Response = super::CreateVolumeBackupResponse;
                         type ResponseStream = T::CreateVolumeBackupStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateVolumeBackupRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as VolumeService>::create_volume_backup(&inner, request).await
+                                <T as VolumeService>::create_volume_backup(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -24864,27 +27379,31 @@ pub mod volume_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/skein.v1.VolumeService/ListVolumeBackups" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_volume_backups(it, req)),
-                ),
+                "/skein.v1.VolumeService/ListVolumeBackups" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_volume_backups(it, req)))
+                }
                 "/skein.v1.VolumeService/RestoreVolumeBackup" => {
                     #[allow(non_camel_case_types)]
                     struct RestoreVolumeBackupSvc<T: VolumeService>(pub Arc<T>);
-                    impl<T: VolumeService>
-                        tonic::server::ServerStreamingService<super::RestoreVolumeBackupRequest>
-                        for RestoreVolumeBackupSvc<T>
-                    {
+                    impl<
+                        T: VolumeService,
+                    > tonic::server::ServerStreamingService<
+                        super::RestoreVolumeBackupRequest,
+                    > for RestoreVolumeBackupSvc<T> {
                         type Response = super::RestoreVolumeBackupResponse;
                         type ResponseStream = T::RestoreVolumeBackupStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RestoreVolumeBackupRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as VolumeService>::restore_volume_backup(&inner, request).await
+                                <T as VolumeService>::restore_volume_backup(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -24911,35 +27430,37 @@ pub mod volume_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/skein.v1.VolumeService/ReleaseVolumes" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::release_volumes(it, req)),
-                ),
-                "/skein.v1.VolumeService/ListVolumeTasks" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::list_volume_tasks(it, req)),
-                ),
-                "/skein.v1.VolumeService/CancelVolumeTask" => server.answer(
-                    req,
-                    crate::unary::Handler::new(&self.inner, |it, req| T::cancel_volume_task(it, req)),
-                ),
+                "/skein.v1.VolumeService/ReleaseVolumes" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::release_volumes(it, req)))
+                }
+                "/skein.v1.VolumeService/ListVolumeTasks" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_volume_tasks(it, req)))
+                }
+                "/skein.v1.VolumeService/CancelVolumeTask" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::cancel_volume_task(it, req)))
+                }
                 "/skein.v1.VolumeService/VerifyVolumeBackups" => {
                     #[allow(non_camel_case_types)]
                     struct VerifyVolumeBackupsSvc<T: VolumeService>(pub Arc<T>);
-                    impl<T: VolumeService>
-                        tonic::server::ServerStreamingService<super::VerifyVolumeBackupsRequest>
-                        for VerifyVolumeBackupsSvc<T>
-                    {
+                    impl<
+                        T: VolumeService,
+                    > tonic::server::ServerStreamingService<
+                        super::VerifyVolumeBackupsRequest,
+                    > for VerifyVolumeBackupsSvc<T> {
                         type Response = super::VerifyVolumeBackupsResponse;
                         type ResponseStream = T::VerifyVolumeBackupsStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::VerifyVolumeBackupsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as VolumeService>::verify_volume_backups(&inner, request).await
+                                <T as VolumeService>::verify_volume_backups(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -24969,20 +27490,25 @@ pub mod volume_service_server {
                 "/skein.v1.VolumeService/ForgetVolumeBackups" => {
                     #[allow(non_camel_case_types)]
                     struct ForgetVolumeBackupsSvc<T: VolumeService>(pub Arc<T>);
-                    impl<T: VolumeService>
-                        tonic::server::ServerStreamingService<super::ForgetVolumeBackupsRequest>
-                        for ForgetVolumeBackupsSvc<T>
-                    {
+                    impl<
+                        T: VolumeService,
+                    > tonic::server::ServerStreamingService<
+                        super::ForgetVolumeBackupsRequest,
+                    > for ForgetVolumeBackupsSvc<T> {
                         type Response = super::ForgetVolumeBackupsResponse;
                         type ResponseStream = T::ForgetVolumeBackupsStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ForgetVolumeBackupsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as VolumeService>::forget_volume_backups(&inner, request).await
+                                <T as VolumeService>::forget_volume_backups(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -25009,13 +27535,25 @@ pub mod volume_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

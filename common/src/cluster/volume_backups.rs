@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Violations,
-    service::{CronCalendar, Schedule},
+    service::{BackupPolicy, CronCalendar, Schedule},
 };
 
 /// `None` = the default.
@@ -41,7 +41,7 @@ impl VolumeBackupConfig {
     pub const DEFAULT_SCHEDULE: &str = "@hourly";
     pub const DEFAULT_PAUSE_SECONDS: u32 = 5;
     /// An update without a schedule keeps the current one, because a client may not know the field.
-    pub const OFF: &str = "off";
+    pub const OFF: &str = BackupPolicy::OFF;
     /// The location of the repository that the cluster's own nodes store.
     pub const IN_CLUSTER: &str = "cluster";
 

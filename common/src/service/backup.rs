@@ -13,7 +13,7 @@ use super::{
     Mount, Schedule, ServiceSpec,
     schedule::{CalendarError, CronCalendar},
 };
-use crate::{Timestamp, Violations, cluster::VolumeBackupConfig};
+use crate::{Timestamp, Violations};
 
 /// Prevents a mistyped number from retaining every backup.
 const MAX_KEPT: u32 = 1_000;
@@ -96,13 +96,15 @@ impl Default for NodeLossRestore {
 }
 
 impl BackupPolicy {
+    /// The schedule for backups only on demand.
+    pub const OFF: &str = "off";
     /// A prune keeps unused data for 23 hours, because a backup in progress may refer to it.
     pub const MAX_TIMEOUT: Duration = Duration::from_hours(22);
 
     /// Whether backups are taken without a request. Only meaningful for a policy that is merged with the cluster's.
     #[must_use]
     pub fn is_scheduled(&self) -> bool {
-        !self.cron.is_empty() && self.cron != VolumeBackupConfig::OFF
+        !self.cron.is_empty() && self.cron != Self::OFF
     }
 
     /// The limit that a backup has exceeded, if that is the reason for its failure.
@@ -216,7 +218,7 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     if policy.on_node_loss.is_some() && spec.mode.is_per_node() {
         let text = "instances of a global service are bound to their nodes and cannot fail over";
         found.add("spec.backup.on_node_loss", text);
-    } else if policy.on_node_loss.is_some() && policy.cron == VolumeBackupConfig::OFF {
+    } else if policy.on_node_loss.is_some() && policy.cron == BackupPolicy::OFF {
         found.add(
             "spec.backup.on_node_loss",
             "requires a schedule: without one, the last backup may be stale",

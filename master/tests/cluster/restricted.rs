@@ -89,8 +89,15 @@ fn request(state: &ClusterState, method: &MethodDescriptor, tenant: Tenant) -> V
             (_, "replicas" | "control" | "after_revision") => json!(1),
             (
                 _,
-                "validate_only" | "include_definition" | "include_services" | "include_status"
-                | "predict_instances" | "all_clusters" | "pushed_only" | "fresh_start",
+                "validate_only"
+                | "include_definition"
+                | "include_services"
+                | "include_status"
+                | "predict_instances"
+                | "all_clusters"
+                | "pushed_only"
+                | "fresh_start"
+                | "accept_storage_change",
             ) => json!(true),
             _ => return None,
         })

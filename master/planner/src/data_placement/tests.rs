@@ -53,6 +53,12 @@ pub fn on(node: &str, mut spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
+/// Allows the service to leave its host paths and anonymous volumes behind.
+pub fn failing_over(mut spec: ServiceSpec) -> ServiceSpec {
+    spec.data.get_or_insert_default().failover_after = Some(Duration::from_secs(45));
+    spec
+}
+
 /// A service of the project `shop`.
 pub fn project(name: &str, sources: &[&str]) -> ServiceSpec {
     let mut spec = mounting(name, sources);
@@ -170,8 +176,7 @@ fn a_returning_node_keeps_only_what_was_not_replaced() {
         [(&["data"][..], 600, true), (&["/data"], 30, true), (&["/data"], 60, false), (&[], 0, false)]
     {
         let (mut cluster, db, node) = running(sources);
-        let policy = DataPolicy { failover_after: Some(Duration::from_secs(45)), ..DataPolicy::default() };
-        cluster.update(db.service, ServiceSpec { data: Some(Box::new(policy)), ..mounting("db", sources) });
+        cluster.update(db.service, failing_over(mounting("db", sources)));
         cluster.judge(node, Liveness::Down);
         cluster.settle();
         cluster.pass(Duration::from_secs(seconds));

@@ -135,6 +135,10 @@ fn stop_project(cluster: &mut Cluster) {
 
 fn leave_data_behind(cluster: &mut Cluster) {
     cluster.add_node(node("spare"));
+    let released = cluster.state.services().map(|one| (one.spec.name.clone(), cluster.node("n1"))).collect();
+    cluster.accept(CommandKind::Data(skein_master_state::storage::data_locations::DataCommand::Release(
+        released,
+    )));
     cluster.set_availability(cluster.node("n1"), Availability::Drained);
     cluster.settle();
 }

@@ -12,7 +12,7 @@ use skein_master_state::{Command, FeatureLevel, command::Actor, workloads::deplo
 
 use super::*;
 use crate::{
-    data_placement::tests::{cluster_at, node_of, on, project, remove, report_volume},
+    data_placement::tests::{cluster_at, failing_over, node_of, on, project, remove, report_volume},
     testing::{Cluster, Planning as _, replicated, with_image},
     volume_move::{self, MoveRequest},
     volume_tasks::removal::replica_needing,
@@ -255,8 +255,11 @@ fn a_written_anonymous_volume_is_not_replaced_by_accident() {
     let db = site.deploy(spec.clone()).unwrap();
     report_volume(&mut site.cluster, db, true, "");
     site.rejects(project("db", &["/data"]), "host path /data");
+    let in_project = spec.clone();
     spec.container.options = None;
-    site.rejects(spec.clone(), "a new anonymous volume");
+    site.deploy(spec.clone()).unwrap();
+    site.rejects(in_project, "a new anonymous volume");
+    site.intent.accepts_change = true;
     spec.container.change_options(|options| {
         options.project = Some(skein_common::service::ProjectMembership { volume_epoch: 7 });
     });
@@ -298,7 +301,9 @@ fn a_record_does_not_outweigh_what_the_nodes_report() {
     site.disks.append(&mut SurveyedCluster::with_data(&[("n2", "rows")]).disks);
     site.rejects(db, "n2 has other data under that name");
     site.cluster.set_availability(site.cluster.node("n1"), Availability::Drained);
-    site.rejects(web, "without its data in host path /srv on n1");
+    site.rejects(failing_over(web.clone()), "without its data in host path /srv on n1");
+    let web = site.deploy(web).unwrap();
+    assert_eq!(node_of(&mut site.cluster, web), None);
 }
 
 #[test]

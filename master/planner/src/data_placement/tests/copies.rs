@@ -118,7 +118,7 @@ fn a_stopped_service_follows_the_partner_that_has_moved_with_all_of_its_data() {
     for (sources, follows) in cases {
         let mut cluster = cluster_at(FeatureLevel::NEWEST);
         let [worker, tools] = [project("worker", &["/srv", "/var/logs"]), project("tools", sources)]
-            .map(|one| cluster.create(one));
+            .map(|one| cluster.create(failing_over(one)));
         let old = node_of(&mut cluster, tools).unwrap();
         cluster.scale(tools, 0);
         cluster.settle();
@@ -157,7 +157,7 @@ fn a_reader_waits_for_the_node_of_a_removed_writer_and_leaves_with_a_warning() {
     let mut cluster = cluster_at(FeatureLevel::NEWEST);
     let worker = cluster.create(project("shop_worker", &["/srv"]));
     let node = node_of(&mut cluster, worker).unwrap();
-    let reader = cluster.create(reader_of("/srv"));
+    let reader = cluster.create(failing_over(reader_of("/srv")));
     remove(&mut cluster, worker);
     cluster.judge(node, Liveness::Down);
     cluster.settle();
@@ -244,15 +244,4 @@ fn a_rule_that_gives_replicas_separate_copies_is_reported() {
         cluster.create(spec.clone());
         assert_eq!(data_warnings(&cluster.state, &spec).concat().contains("own copy of /mnt/uploads"), warns);
     }
-}
-
-#[test]
-fn a_project_does_not_wait_indefinitely_for_its_logs() {
-    let mut cluster = cluster_at(FeatureLevel::NEWEST);
-    let web = cluster.create(project("web", &["/var/log/nginx"]));
-    let node = node_of(&mut cluster, web).unwrap();
-    cluster.judge(node, Liveness::Down);
-    cluster.settle();
-    cluster.pass(Duration::from_mins(2));
-    assert!(node_of(&mut cluster, web).is_some_and(|other| other != node));
 }

@@ -39,7 +39,7 @@ fn neither_an_outage_nor_a_drain_separates_a_replica_from_its_data() {
         assert_eq!(waiting(&mut cluster), 0);
         cluster.set_availability(node, Availability::Drained);
         assert!(waiting(&mut cluster) > 0);
-        assert!(cluster.state.instances_on(node).all(|one| !one.is_live()), "the drain must end");
+        assert!(cluster.state.pending().all(|one| one.beside.is_none()), "the drain would never end");
         assert_eq!(events(&cluster, "DataLeftBehind"), 0);
     }
 }

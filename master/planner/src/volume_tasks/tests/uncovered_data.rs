@@ -2,12 +2,13 @@
 
 use skein_common::{
     instance::ObservedVolume,
-    service::{DataPolicy, NodeLossRestore},
+    service::{DataPolicy, NodeLossRestore, ProjectMembership},
 };
 use skein_master_state::command::RecoveryCommand;
 
 use super::*;
 use crate::{
+    data_placement::tests::failing_over,
     node_loss::{lost_replicas, other_node},
     testing::{node, with_image},
 };
@@ -79,7 +80,7 @@ fn a_restore_names_the_volumes_that_it_leaves_behind() {
 fn a_database_that_starts_without_its_host_path_does_not_supersede_its_dumps() {
     for is_removed in [false, true] {
         let mut leader = Leader::new();
-        let db = leader.deploy_with_backup(dumping_host_path());
+        let db = leader.deploy_with_backup(failing_over(dumping_host_path()));
         let id = leader.runs_on(db).unwrap();
         if is_removed {
             leader.0.accept(CommandKind::DeleteNode { id, expected: None, force: true });
@@ -153,7 +154,7 @@ fn a_repository_without_the_saved_backups_fails_its_verification() {
 
 #[test]
 fn a_drain_releases_a_database_with_a_host_path_once_its_failover_has_failed() {
-    let (mut leader, mut spec) = (Leader::new(), dumping_host_path());
+    let (mut leader, mut spec) = (Leader::new(), failing_over(dumping_host_path()));
     let policy = spec.backup.as_mut().unwrap();
     (policy.cron, policy.on_node_loss) = ("@daily".to_owned(), Some(NodeLossRestore::default()));
     let db = leader.0.create(spec);
@@ -173,11 +174,14 @@ fn a_new_anonymous_volume_suspends_dumps_unless_a_host_path_remains() {
     for has_host_path in [false, true] {
         let (mut leader, mut spec) = (Leader::new(), dumping_host_path());
         spec.container.mounts.retain(|_| has_host_path);
+        spec.container.change_options(|options| options.project = Some(Default::default()));
         let db = leader.deploy_with_backup(spec.clone());
         let (name, target, origin) = ("db.1.g1-0".to_owned(), "/image".to_owned(), String::new());
         let volume = ObservedVolume { name, target, anonymous: true, origin, conflicts: Vec::new() };
         let instance = leader.0.live(db)[0].id;
         leader.0.report_change(instance, |observed| observed.volumes = vec![volume]);
+        spec.container
+            .change_options(|options| options.project = Some(ProjectMembership { volume_epoch: 1 }));
         leader.0.update(db, with_image(spec, "skein-sample:2"));
         leader.settle();
         assert!(leader.has_event("starts without its data in /image"));
