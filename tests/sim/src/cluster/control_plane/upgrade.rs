@@ -28,6 +28,14 @@ impl SimCluster {
         }
     }
 
+    /// The command that removes a lost node, for which the user may first have to finish the upgrade.
+    pub(in crate::cluster) fn forced_removal(&mut self, node: usize) -> UserCommand {
+        if let Some(line) = self.upgrade() {
+            self.narrate(&line);
+        }
+        UserCommand::Forget { node, force: true }
+    }
+
     /// Masters of the last release must understand every command until the upgrade is complete.
     pub(in crate::cluster) fn check_level(&mut self, command: &Command) {
         // The command that forms the cluster may still be in flight.

@@ -5,7 +5,7 @@
 
 use super::hangs::CALL_TIMEOUT;
 use crate::{
-    cluster::{SimCluster, SimEvent, outages::FOREVER, user::UserCommand},
+    cluster::{SimCluster, SimEvent, outages::FOREVER},
     story::{Fault, Hardship},
 };
 
@@ -128,7 +128,8 @@ impl SimCluster {
             self.narrate(&format!("the user {verb} {}", self.nodes[node].name));
             if is_lost {
                 self.await_user();
-                self.ask(UserCommand::Forget { node, force: true });
+                let removal = self.forced_removal(node);
+                self.ask(removal);
                 self.await_user();
                 self.masters.iter_mut().for_each(|master| _ = master.host.take_if(|host| *host == node));
             }

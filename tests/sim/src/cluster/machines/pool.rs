@@ -15,7 +15,7 @@ use skein_common::{
     service::{ContainerSpec, ServiceSpec},
 };
 use skein_master_planner::node_pools::{Machine, MachineState, ProviderListing, log_keepers};
-use skein_master_state::{ClusterState, command::PoolControl};
+use skein_master_state::{ClusterState, CommandKind, FeatureLevel, command::PoolControl};
 
 use super::node::SimNode;
 use crate::{
@@ -165,8 +165,14 @@ impl SimCluster {
                         && (node.system.has_master
                             || !state.volumes().data_on(node.id, state.time()).is_empty()))
         })?;
-        let removal = state.node_removal(lost.id, None, true);
-        self.narrate(&format!("the user removes {}", lost.name));
+        let (removal, line) = match state.level() < FeatureLevel::NEWEST {
+            true => (
+                CommandKind::RaiseLevel { level: FeatureLevel::NEWEST },
+                "the user finishes the upgrade".to_owned(),
+            ),
+            false => (state.node_removal(lost.id, None, true), format!("the user removes {}", lost.name)),
+        };
+        self.narrate(&line);
         self.propose_as("operator", leader, self.raft.epoch, removal, ProposalOrigin::Unawaited);
         Some(())
     }

@@ -12,7 +12,7 @@ use skein_master_planner::{disruption::Purpose, liveness::restored::ReturningAge
 use skein_master_state::{CommandKind, command::RecoveryCommand};
 
 use crate::{
-    cluster::{ProposalOrigin, SimCluster, engine::Rows, user::UserCommand},
+    cluster::{ProposalOrigin, SimCluster, engine::Rows},
     coverage::Excuse,
     promise::Promise,
     story::NodeAction,
@@ -201,7 +201,8 @@ impl SimCluster {
         if Purpose::Removal.assess(state, state.time()).node_blockers(known).is_empty() {
             self.check_node_has_only_stale_data(node);
         }
-        self.ask_and_wait(UserCommand::Forget { node, force: true });
+        let removal = self.forced_removal(node);
+        self.ask_and_wait(removal);
         self.count_event("MachineRemoved");
         Some(format!("remove {} by force", self.nodes[node].name))
     }

@@ -128,7 +128,8 @@ impl SimCluster {
         let line = self.begin_hardship(Hardship { machine: node, fault: Fault::LostDisk, seconds: None })?;
         self.narrate(&line);
         self.wait(FAILOVER_LIMIT);
-        self.ask_and_wait(UserCommand::Forget { node, force: true });
+        let removal = self.forced_removal(node);
+        self.ask_and_wait(removal);
         self.count_event("MirrorMemberRemoved");
         Some(format!("remove {} by force", self.nodes[node].name))
     }
