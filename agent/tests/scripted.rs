@@ -440,6 +440,7 @@ pub fn assignment(number: u64, desired: DesiredState) -> Assignment {
         container_name: None,
         fenced: false,
         replaceable: false,
+        expected_volumes: Vec::new(),
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

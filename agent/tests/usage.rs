@@ -152,6 +152,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         container_name: None,
         fenced: false,
         replaceable: false,
+        expected_volumes: Vec::new(),
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

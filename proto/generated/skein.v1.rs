@@ -14852,6 +14852,9 @@ pub struct Assignment {
     /// Like `fenced`, but for at most 30 s, and only if the instance has data, which another node may have taken over.
     #[prost(bool, tag = "99")]
     pub replaceable: bool,
+    /// The volumes that have had the replica's data on this node. No container is created while one is missing.
+    #[prost(string, repeated, tag = "100")]
+    pub expected_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The volumes and host paths to which no container outside the cluster may write.
     #[prost(string, repeated, tag = "20")]
     pub exclusive_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

@@ -580,7 +580,7 @@ proptest! {
             never_starts: delta, awaits_creation: !delta,
             lineage: delta.then(|| InstanceId::from_random(3)), container_name: delta.then(|| "forge".to_owned()),
             anonymous_volumes: [("/data".to_owned(), "db.1.g1-5c0f19a2e7".to_owned())].into(),
-            fenced: !delta, replaceable: delta, exclusive_sources: vec!["data".to_owned()],
+            fenced: !delta, replaceable: delta, expected_volumes: vec!["data".to_owned()], exclusive_sources: vec!["data".to_owned()],
             devices: vec![DeviceShare { name: "gpu".to_owned(), device: 1, millis: 500 }],
             attempt,
             known: ReportedFacts { was_ready: delta, completed: Some(delta), readiness: ReadinessCounter(attempt), restarts: restarts(attempt) },

@@ -59,6 +59,7 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         container_name: None,
         fenced: false,
         replaceable: false,
+        expected_volumes: Vec::new(),
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

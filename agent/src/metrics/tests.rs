@@ -112,6 +112,7 @@ fn container(number: u64) -> RunningContainer {
         container_name: None,
         fenced: false,
         replaceable: false,
+        expected_volumes: Vec::new(),
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

@@ -145,6 +145,7 @@ mod tests {
             is_named: name != "job",
             fenced: false,
             replaceable: false,
+            expected_volumes: Vec::new(),
             exclusive_sources: Vec::from_iter((name != "web").then(|| "/srv".to_owned())),
             awaited_ports: None,
             must_listen: false,

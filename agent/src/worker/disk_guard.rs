@@ -2,7 +2,7 @@
 //!
 //! Before a container is created, the agent records which mount holds each of its host paths, and which holds the
 //! engine's volumes. A path that was deleted from a mounted disk is not affected. It also records the engine's
-//! directories, because a new `data-root` leaves the volumes behind.
+//! directories, because a new `data-root` leaves the volumes behind. A volume that was deleted is not created again.
 //!
 //! Invariant: no container starts on a disk before that is recorded. A host path is never accessed, because a
 //! network file system can hang.
@@ -49,7 +49,8 @@ pub(super) async fn check(
     let volumes = directory.clone().map(GuardedPath::Volumes);
     let named = assignment.container.mounts.iter().filter(|mount| mount.storage().pins());
     let names = named.map(|mount| &mount.source).chain(assignment.anonymous_volumes.values());
-    let names = Vec::from_iter(names.cloned());
+    let (names, mut expected) = (Vec::from_iter(names.cloned()), assignment.expected_volumes.clone());
+    expected.retain(|name| names.contains(name));
     let all: Vec<_> = paths.map(|path| GuardedPath::HostPath(path.to_owned())).chain(volumes).collect();
     if all.is_empty() || !cfg!(target_os = "linux") {
         return Ok(());
@@ -57,7 +58,8 @@ pub(super) async fn check(
     let records = data_dir.join(DIRECTORY);
     let checked = task::spawn_blocking(move || {
         check_all(&all, &records, Path::new(MOUNTS))?;
-        directory.map_or(Ok(()), |current| check_left_behind(&records, &current, &names))
+        let Some(current) = directory else { return Ok(()) };
+        check_left_behind(&records, &current, &names).and_then(|()| check_exist(&current, &expected))
     })
     .await;
     checked.unwrap_or_else(|panicked| Err(panicked.to_string())).map_err(|problem| {
@@ -117,6 +119,21 @@ fn check_left_behind(records: &Path, current: &Path, names: &[String]) -> Result
         current.display(),
         file.display()
     ))
+}
+
+/// Without root, or with an engine on another machine, the volumes are not visible. Blocks.
+fn check_exist(volumes: &Path, names: &[String]) -> Result<(), String> {
+    let is_visible = || volumes.join("metadata.db").exists();
+    match names
+        .iter()
+        .find(|name| volumes.join(name).try_exists().is_ok_and(|exists| !exists) && is_visible())
+    {
+        Some(name) => Err(format!(
+            "volume {name} had its data, but was deleted outside Skein: run skein volume restore, or start with an \
+             empty one after docker volume create {name}"
+        )),
+        None => Ok(()),
+    }
 }
 
 fn read_record(file: &Path) -> Result<Option<String>, String> {
@@ -216,6 +233,17 @@ mod tests {
         assert!(check(&new, "db").unwrap_err().contains("with their metadata.db"));
         fs::create_dir_all(new.join("db")).unwrap();
         assert_eq!(check(&new, "db"), Ok(()));
+    }
+
+    #[test]
+    fn a_deleted_volume_is_not_replaced_with_an_empty_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let check = || check_exist(directory.path(), &["db".to_owned()]);
+        assert_eq!(check(), Ok(()), "the engine keeps its volumes elsewhere");
+        fs::write(directory.path().join("metadata.db"), "").unwrap();
+        assert!(check().unwrap_err().contains("docker volume create db"));
+        fs::create_dir(directory.path().join("db")).unwrap();
+        assert_eq!(check(), Ok(()));
     }
 
     #[test]

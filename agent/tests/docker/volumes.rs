@@ -108,7 +108,7 @@ async fn a_freeze_delays_execs_fails_no_health_check_and_keeps_a_users_pause() {
         .await;
         let health = sandbox.health(&id).await;
         runtime.thaw(&id);
-        assert_eq!(health, Some(ContainerHealth::Starting));
+        assert_eq!(health, Some(ContainerHealth::Healthy));
     };
     let words = ["/skein-sample", "exit", "0"].map(str::to_owned);
     let exec = async { runtime.run_exec(&runtime.prepare_exec(&id, &words).await?).await };

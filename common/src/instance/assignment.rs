@@ -49,6 +49,9 @@ pub struct Assignment {
     /// See [`crate::service::ServiceSpec::is_replaceable`]. Only the agent knows whether the image declares a volume.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaceable: bool,
+    /// The volumes that have had the replica's data on this node. The engine would silently create a missing one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expected_volumes: Vec<String>,
     /// The volumes and host paths to which no container outside the cluster may write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclusive_sources: Vec<String>,

@@ -86,7 +86,7 @@ pub struct StorageUse<'a> {
 pub struct AdmittedStorage {
     /// Must be committed before the command.
     pub adopted: Vec<FoundData>,
-    /// Likewise: the volumes whose paths at home start empty again.
+    /// Likewise: the volumes and paths at home that start empty again.
     pub recreated: Vec<(NodeId, String)>,
     /// Likewise: the services whose constraints exclude a node with their data.
     pub released: Vec<(String, NodeId)>,

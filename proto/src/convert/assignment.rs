@@ -18,7 +18,7 @@ mirror_checked! {
         instance as instance_id, service as service_id, depends_on, service_name, stack, slot, generation,
         desired, ports, is_named, resizable, fenced, exclusive_sources, route_ports, priority, devices,
         anonymous_volumes, may_sleep, lineage, container_name, declared_ports, never_starts, awaits_creation,
-        must_listen, replaceable,
+        must_listen, replaceable, expected_volumes,
     }
     to_wire(assignment) {
         container: Some((&assignment.container).into()),

@@ -188,7 +188,10 @@ pub async fn backups_cover_all_writers_and_notice_a_deleted_volume() -> Result<(
     cluster.skein(&["service", "scale", "app_web=0", "app_worker=0", "app_cron=0"]).await?;
     cluster.no_containers(LIMIT).await?;
     node.run("docker volume rm app_data").await?;
-    cluster.skein(&["service", "scale", "app_web=1"]).await?;
+    let refusal =
+        cluster.skein(&["service", "scale", "app_web=1"]).await.err().context("it has started empty")?;
+    ensure!(format!("{refusal:#}").contains("no longer exists"), "{refusal:#}");
+    cluster.skein(&["service", "scale", "--accept-storage-change", "app_web=1"]).await?;
     let refusal =
         cluster.skein(&["volume", "backup", "app_web"]).await.err().context("the empty volume was saved")?;
     ensure!(format!("{refusal:#}").contains("has a new volume"), "{refusal:#}");

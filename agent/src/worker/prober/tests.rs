@@ -60,6 +60,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         container_name: None,
         fenced: false,
         replaceable: false,
+        expected_volumes: Vec::new(),
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,

@@ -7,9 +7,7 @@ use skein_common::{
     instance::Slot,
     node::{Availability, Node},
 };
-use skein_master_state::{
-    ClusterState, CommandKind, Rejection, state::DataKind, storage::data_locations::FoundData,
-};
+use skein_master_state::{ClusterState, Rejection, state::DataKind, storage::data_locations::FoundData};
 
 use super::{AdmittedStorage, StorageAdmission, StorageSurvey, StorageUse, conflict, data_owner, describe};
 use crate::{
@@ -56,9 +54,10 @@ pub(super) fn locate(
         if let Some(node) = admission.recorded_node(one) {
             doubts.extend(departure(state, one, node));
             let other = || unknown_copy(state, one, node, survey).filter(|_| admission.is_deployment());
-            // A schedule would recreate the volume as well, and no deployment could confirm that.
-            let is_job_run = matches!(admission.command, CommandKind::RunJob { .. });
-            doubts.extend(deletion(state, one, node, survey).filter(|_| !is_job_run).or_else(other));
+            let deleted = deletion(state, one, node, survey);
+            let is_volume = deleted.is_some() && one.mount.storage().pins();
+            admitted.recreated.extend(is_volume.then(|| (node, one.source.clone())));
+            doubts.extend(deleted.or_else(other));
         } else if let Some(copies) = copies(state, one, survey, &admitted.adopted) {
             // Projects from two servers can use one name for unrelated volumes.
             let taken = copies.nodes.first().filter(|node| {

@@ -63,7 +63,7 @@ pub enum DataCommand {
     Adopt(Vec<FoundData>),
     /// The volumes have been copied, and the replicas switch to the copies.
     Move(VolumeMove),
-    /// Paths at a home have vanished, and start empty with the user's consent. Their backups must not be superseded.
+    /// Volumes or paths at a home have vanished, and start empty with the user's consent. Their backups must not be superseded.
     Recreate(Vec<(NodeId, String)>),
     /// The user has allowed these services to leave their host paths and anonymous volumes on these nodes.
     Release(Vec<(String, NodeId)>),

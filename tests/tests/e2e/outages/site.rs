@@ -305,7 +305,12 @@ pub async fn postgres_replaces_a_member_and_restores_into_an_empty_stack() -> Re
     for node in [&site.nodes[0], &site.nodes[1], &spare] {
         node.run("until docker volume rm $(docker volume ls -q | grep ^pg_); do sleep 1; done").await?;
     }
-    site.explained(outside.run("COMPOSE_PROFILES=proxy skein stack deploy -c compose.yaml pg").await).await?;
+    site.explained(
+        outside
+            .run("COMPOSE_PROFILES=proxy skein stack deploy --accept-storage-change -c compose.yaml pg")
+            .await,
+    )
+    .await?;
     site.healthy().await?;
     ensure!(site.check_rows(address).await.is_err(), "the stack is not empty");
     page.follow("Back up and restore", outside).await?;

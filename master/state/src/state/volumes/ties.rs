@@ -44,6 +44,16 @@ impl VolumeIndex<'_> {
         latest.node.filter(|_| latest.observed.progress.phase.is_running() && has_no_reports(latest))
     }
 
+    /// The named volumes that the instance must find on its node. One without an origin has just been moved or restored,
+    /// or awaits a dump. An agent itself deletes an anonymous volume that has become empty.
+    pub(crate) fn expected_volumes(self, instance: &Instance) -> Vec<String> {
+        let service = self.state.service(instance.service).filter(|one| self.mirror_of(&one.spec).is_none());
+        let records = service.into_iter().flat_map(|one| self.data_records(one, instance.slot));
+        let seen = records
+            .filter(|one| Some(one.node) == instance.node && one.origin.is_some() && one.released.is_none());
+        seen.filter(|one| one.kind == DataKind::Volume).map(|one| one.source.clone()).collect()
+    }
+
     /// The numbered replicas that would start without their data if the node were removed.
     #[must_use]
     pub(crate) fn replicas_tied_to(self, node: NodeId) -> Vec<(ServiceId, Slot)> {
