@@ -14,12 +14,13 @@ use skein_common::{
     node::Liveness,
     service::{BackupMethod, BackupPolicy, Mount},
 };
-use skein_master_state::{ClusterState, state::Service};
+use skein_master_state::{ClusterState, state::Service, storage::volume_backups::BackupFailure};
 
 /// How long a backup waits for a new instance to become ready.
 const START_WITHIN: Duration = Duration::from_mins(10);
 /// The same for data without any backup, from its last report.
 const FIRST_WITHIN: Duration = Duration::from_secs(45);
+const FIRST_RETRY: Duration = Duration::from_secs(20);
 
 /// A replica that is due, and the node that has its volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +90,12 @@ fn due_since(
     let is_daily = state.volumes().has_outgrown_pause(service, slot);
     // A backoff could skip the quietest hour.
     let failure = known.failure.as_ref().filter(|_| !(is_daily && known.exceeded_pause().is_some()));
-    let since = failure.map_or(scheduled, |failure| scheduled.max(failure.retry_at()));
+    // The first backup often meets a container that starts to use the same volume.
+    let is_first =
+        known.last.is_none() && policy.method == BackupMethod::Copy && known.exceeded_pause().is_none();
+    let retry_at =
+        |one: &BackupFailure| if is_first && one.count == 1 { one.at + FIRST_RETRY } else { one.retry_at() };
+    let since = failure.map_or(scheduled, |failure| scheduled.max(retry_at(failure)));
     let is_due = since <= now && known.hold().is_none() && !lacks_data;
     (is_due && (!is_daily || state.volumes().allows_long_pause(service, slot, now))).then_some(since)
 }
@@ -116,12 +122,15 @@ fn storage_gained_at(state: &ClusterState, service: &Service, slot: Slot) -> Opt
 mod tests {
     use skein_common::service::ServiceSpec;
     use skein_master_state::{
-        CommandKind,
+        CommandKind, FeatureLevel,
         storage::volume_backups::{VolumeChange, VolumeCommand},
     };
 
     use super::*;
-    use crate::testing::{Cluster, Planning as _, replicated};
+    use crate::{
+        data_placement::tests::{cluster_at, mounting},
+        testing::{Cluster, Planning as _, replicated},
+    };
 
     const HOUR: Duration = Duration::from_hours(1);
 
@@ -134,6 +143,20 @@ mod tests {
 
     fn slots(cluster: &Cluster) -> Vec<Slot> {
         due(&cluster.state, cluster.now).into_iter().map(|due| due.slot).collect()
+    }
+
+    #[test]
+    fn only_the_first_failure_of_a_first_backup_is_retried_quickly() {
+        let (mut cluster, mut spec) = (cluster_at(FeatureLevel::NEWEST), mounting("db", &["rows"]));
+        spec.backup = Some(Box::new(BackupPolicy { cron: "@hourly".to_owned(), ..BackupPolicy::default() }));
+        let (service, slot) = (cluster.create(spec), Slot::Number(1));
+        cluster.settle();
+        for is_due in [true, false] {
+            let change = VolumeChange::BackupFailed { reason: "another container started".to_owned() };
+            cluster.accept(CommandKind::Volumes(VolumeCommand { service, slot, change }));
+            cluster.pass(FIRST_RETRY);
+            assert_eq!(slots(&cluster).contains(&slot), is_due);
+        }
     }
 
     #[test]

@@ -235,11 +235,16 @@ impl VolumePlanner {
         }
     }
 
+    fn has_lost_its_service(&self, task: &VolumeTask) -> bool {
+        task.work
+            .replica()
+            .is_some_and(|(id, _)| self.state.service(id).is_none_or(|service| service.deleting))
+    }
+
     /// Why the task cannot continue.
     fn obstacle(&self, task: &VolumeTask) -> Option<String> {
         let liveness = |node| self.state.node(node).map(|node| node.liveness);
-        let is_removed = |(id, _)| self.state.service(id).is_none_or(|service| service.deleting);
-        if task.work.replica().is_some_and(is_removed) {
+        if self.has_lost_its_service(task) {
             return Some("its service was removed".to_owned());
         }
         if let VolumeWork::Forget { service } = &task.work
@@ -330,6 +335,9 @@ impl VolumePlanner {
 
     /// `unchanged` = no agent has changed any data in the current step.
     fn abort(&self, task: &VolumeTask, outcome: TaskStep, reason: &str, unchanged: bool) -> Transition {
+        // Any removal can meet a scheduled backup, and nothing has gone wrong.
+        let is_moot = matches!(task.work, VolumeWork::Backup { .. }) && self.has_lost_its_service(task);
+        let outcome = if is_moot { TaskStep::Canceled } else { outcome };
         let mut failed = VolumeTask { problem: shortened(reason), ..task.clone() };
         let mut effects = match (&task.work, task.step) {
             (VolumeWork::Backup { service, slot, .. }, _) => self.end_backup(

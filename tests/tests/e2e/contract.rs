@@ -46,12 +46,14 @@ pub async fn run(path: &Path) -> Result<()> {
     let listed = recording::parse_changes(&listed).with_context(|| changes.display().to_string())?;
     let Ok(release) = env::var("SKEIN_RECORD_RELEASE") else {
         ensure!(recording.is_intact(), "{} was edited after it was recorded; {GUIDE}", path.display());
-        return replay(&mut recording.steps, &listed).await;
+        let upgrade = path.with_extension("upgrade");
+        let actions = if upgrade.exists() { fs::read_to_string(upgrade)? } else { String::new() };
+        return replay(&mut recording.steps, &listed, &actions).await;
     };
     require_binaries_of(&release)?;
     // The listed changes came after the recorded release, and become part of the next one's recording.
     let is_next_release = release != recording.release;
-    replay(&mut recording.steps, &if is_next_release { listed } else { Differences::new() }).await?;
+    replay(&mut recording.steps, &if is_next_release { listed } else { Differences::new() }, "").await?;
     fs::write(path, Recording { release, ..recording }.render())?;
     if is_next_release && changes.exists() {
         fs::remove_file(changes)?;
@@ -74,8 +76,9 @@ fn require_binaries_of(release: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs the steps and replaces their outcomes. Fails unless exactly the listed differences occur.
-async fn replay(steps: &mut [Step], listed: &Differences) -> Result<()> {
+/// Runs the steps and replaces their outcomes. Fails unless exactly the listed differences occur. `actions` are the
+/// changelog's commands for an old default, and run once the first step has created the cluster.
+async fn replay(steps: &mut [Step], listed: &Differences, mut actions: &str) -> Result<()> {
     let set = MachineSet::new()?;
     set.provide("contract", Path::new(FILES))?;
     let numbers: BTreeSet<_> = steps.iter().map(|step| step.machine).collect();
@@ -90,6 +93,9 @@ async fn replay(steps: &mut [Step], listed: &Differences) -> Result<()> {
             found.entry(step.title()).or_default().push(difference);
         }
         step.outcome = Some(outcome);
+        if !actions.is_empty() {
+            machines[&step.machine].run(std::mem::take(&mut actions)).await?;
+        }
     }
     let violations = comparison::violations(&found, listed);
     ensure!(violations.is_empty(), "the contract is broken; {GUIDE}\n\n{}", violations.join("\n\n"));

@@ -70,6 +70,7 @@ pub async fn jobs_complete_before_their_dependents_start() -> Result<()> {
 
 pub async fn a_scheduled_job_can_be_listed_triggered_and_suspended() -> Result<()> {
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     let file = cluster.example("cron.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "cron"]).await?;
     let listed = cluster.skein(&["job", "ls"]).await?;

@@ -109,6 +109,7 @@ impl Customer {
 
 async fn open_shop(masters: usize, agents: usize) -> Result<(Deployment, Customer)> {
     let cluster = Deployment::start(masters, agents, &DeploymentSetup::default()).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     let customer = deploy_shop(&cluster, SHOP, &[]).await?;
     Ok((cluster, customer))
 }

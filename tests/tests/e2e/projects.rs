@@ -77,6 +77,7 @@ services:
 
 pub async fn project_files_move_and_never_replace_what_a_container_wrote() -> Result<()> {
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     let skein = log_in(&cluster, &["--role", "deployer", "--stack", "blog"]).await?;
     let laptop = laptop(&cluster.machines).await?;
     laptop.run("mkdir -p blog/site && cd blog/site && echo 1 >a && echo 1 >b && echo 1 >c && git init -q .. && git add .").await?;

@@ -37,6 +37,7 @@ async fn runs(cluster: &Deployment, service: &str, image: &str, nodes: &[&str]) 
 
 pub async fn a_stack_is_deployed_updated_drained_and_rebalanced() -> Result<()> {
     let cluster = Deployment::start(1, 3, &DeploymentSetup::default()).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     // After two minutes, automatic moves would race with `skein rebalance`.
     cluster.skein(&["cluster", "config", "--set", "sizing.heal_spread=false"]).await?;
     let nodes = ["n1", "n2", "n3"];
@@ -100,7 +101,9 @@ pub async fn a_stack_is_deployed_updated_drained_and_rebalanced() -> Result<()> 
     ensure!(asked.failed == 0, "of {} requests: {:#?}", asked.answered, asked.reasons);
 
     let production = cluster.example("swarm/production.yaml", "v1")?;
-    cluster.skein(&["stack", "deploy", "-c", &first, "-c", &production, "shop"]).await?;
+    cluster
+        .skein(&["stack", "deploy", "-c", &first, "-c", &production, "--accept-storage-change", "shop"])
+        .await?;
     cluster.ready(EDGE, 5, LIMIT).await?;
     cluster.ready("shop_store", 1, LIMIT).await?;
 

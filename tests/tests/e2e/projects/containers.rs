@@ -9,6 +9,7 @@ use super::{LIMIT, log_in};
 
 async fn start(part: &str) -> Result<(Deployment, &'static str)> {
     let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     let skein = log_in(&cluster, &["--role", "operator"]).await?;
     cluster.agents[0].machine.import_busybox().await?;
     fs::write(cluster.machines.shared().join("containers.sh"), include_str!("containers.sh"))?;
