@@ -176,7 +176,10 @@ pub async fn servers_are_drained_and_retired_without_losing_a_write() -> Result<
     let again = other.machine.run(&format!("skein node retire {first} </dev/null")).await?;
     ensure!(again.contains(&format!("{first} retired")), "{again}");
     let members = other.machine.run("skein node ls -q; skein cluster status -o json").await?;
-    ensure!(!members.contains(&first) && members.matches("clusterAddress").count() == 2, "{members}");
+    ensure!(
+        members.lines().all(|line| line != first) && members.matches("clusterAddress").count() == 2,
+        "{members}"
+    );
     let retired = cluster.node(&first)?;
     let connect = format!("! timeout 2 bash -c 'exec 3<>/dev/tcp/{}/5432' 2>&1", retired.address());
     shows(&other.machine, &connect, "Connection refused").await?;

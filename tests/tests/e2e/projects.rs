@@ -51,6 +51,7 @@ pub async fn docker_compose_prints_the_recorded_session() -> Result<()> {
 
 pub async fn containers_see_what_they_see_with_docker_compose() -> Result<()> {
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     let skein = log_in(&cluster, &["--role", "operator"]).await?;
     let laptop = laptop(&cluster.machines).await?;
     // This store does not show that `box:1` is local, so the CLI does not send it while the registry is unreachable.
@@ -207,6 +208,7 @@ services: { a: *peer, b: *peer }
 
 pub async fn every_command_reads_a_project_as_compose_does() -> Result<()> {
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     let skein = log_in(&cluster, &["--role", "deployer", "--stack", "peers"]).await?;
     let laptop = laptop(&cluster.machines).await?;
     laptop

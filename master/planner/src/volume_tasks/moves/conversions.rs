@@ -25,10 +25,13 @@ impl VolumePlanner {
             served.flat_map(|one| [MirrorPhase::Joining, MirrorPhase::Leaving].map(|phase| (one, phase)));
         candidates.find_map(|(mirror, phase)| {
             let (work, node) = (self.conversion_work(mirror, phase)?, mirror.record.primary);
-            // A rollout may be rolled back to other mounts, and a backup with the method `stop` ends soon.
+            // A rollout may be rolled back to other mounts, a command may still fill the volume from them, and a backup
+            // with the method `stop` ends soon.
             let is_changing = work.replicas.iter().any(|(id, slot)| {
                 let rollout = self.state.service(*id).and_then(|one| one.rollout.as_ref());
+                let is_command = self.state.service(*id).is_some_and(|one| one.purpose.is_some());
                 rollout.is_some_and(|one| one.is_in_progress())
+                    || (is_command && self.state.instances_of(*id).any(|one| one.is_live()))
                     || self.state.volumes().stopped_for(*id, *slot).is_some()
             });
             let (target, stack) = (work.volumes.join(","), mirror.definition.stack.clone());
@@ -82,7 +85,9 @@ impl VolumePlanner {
         }
         for &(id, slot) in &work.replicas {
             let Some(service) = state.service(id) else { continue };
-            check_user(state, &service.spec, &mirror.definition)?;
+            if service.purpose.is_none() {
+                check_user(state, &service.spec, &mirror.definition)?;
+            }
             let name = state.slot_name(service, slot);
             if let Some(other) = state.volumes().data_node(id, slot).filter(|node| *node != work.from) {
                 return Err(format!("{name} has another volume of that name on {}", state.node_name(other)));
