@@ -127,10 +127,13 @@ impl SimCluster {
             return hosts.into_iter().all(is_full);
         }
         let storage = storage_of(&spec.name, &spec.container);
+        // A command uses the data of its service.
+        let owner = state.service(instance.service).and_then(|one| state.service(one.owner?));
+        let name = owner.map_or(&spec.name, |one| &one.spec.name);
         let has_data = |node: usize| {
             let slot = if let Slot::Number(number) = instance.slot { number } else { 0 };
-            self.bindings.binds(node, &spec.name, &spec.container, slot)
-                && storage.is_some_and(|name| !self.nodes[node].stale.contains(name))
+            self.bindings.binds(node, name, &spec.container, slot)
+                && storage.is_none_or(|name| !self.nodes[node].stale.contains(name))
         };
         let mut members = (0..self.nodes.len()).filter(|node| state.node(self.nodes[*node].id).is_some());
         // A path that no container has used yet is also only at home, which is the first machine.

@@ -45,6 +45,10 @@ impl Bindings {
     }
 
     pub fn binds(&self, node: usize, service: &str, container: &ContainerSpec, slot: u32) -> bool {
-        keys(service, container, slot).any(|key| self.0.get(&key).is_some_and(|nodes| nodes.contains(&node)))
+        // Nobody knows before its start whether a new image still declares the volume.
+        let own = (service.to_owned(), if container.is_in_project() { 1 } else { slot });
+        keys(service, container, slot)
+            .chain([own])
+            .any(|key| self.0.get(&key).is_some_and(|nodes| nodes.contains(&node)))
     }
 }
