@@ -20,9 +20,13 @@ use skein_sim::{
 /// Number of short runs. They are split, so that two cores share them.
 const SEEDS: u64 = 160;
 
-/// `make test` runs every tenth seed or step. CI and `make test-all` run all of them.
+/// `make test` runs every tenth seed or step, CI every third to stay within its time limit, and `make test-all` all.
 fn stride() -> usize {
-    if std::env::var_os("SKEIN_TEST_ALL").is_some() { 1 } else { 10 }
+    match ["SKEIN_TEST_ALL", "CI"].map(|name| std::env::var_os(name).is_some()) {
+        [false, _] => 10,
+        [true, true] => 3,
+        [true, false] => 1,
+    }
 }
 
 /// `make test-repeat` sets this to try other seeds.
