@@ -20,13 +20,11 @@ use skein_sim::{
 /// Number of short runs. They are split, so that two cores share them.
 const SEEDS: u64 = 160;
 
-/// `make test` runs every tenth seed or step, CI every third to stay within its time limit, and `make test-all` all.
+/// `make test` runs every tenth seed or step, and `make test-all` all of them. `.ci/run` sets its own share.
 fn stride() -> usize {
-    match ["SKEIN_TEST_ALL", "CI"].map(|name| std::env::var_os(name).is_some()) {
-        [false, _] => 10,
-        [true, true] => 3,
-        [true, false] => 1,
-    }
+    let default = if std::env::var_os("SKEIN_TEST_ALL").is_some() { 1 } else { 10 };
+    std::env::var("SKEIN_SIM_STRIDE")
+        .map_or(default, |text| text.parse().expect("SKEIN_SIM_STRIDE is a number"))
 }
 
 /// `make test-repeat` sets this to try other seeds.
