@@ -60,6 +60,7 @@ pub(super) async fn start(machine: &Machine, servers: &str) -> Result<()> {
 
 async fn start_both() -> Result<Deployment> {
     let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    cluster.skein(&["backup", "disable"]).await?;
     let node = cluster.node("n1")?;
     node.write("origin.py", include_str!("nginx/origin.py"))?;
     node.run(NEW_CERTIFICATE).await?;

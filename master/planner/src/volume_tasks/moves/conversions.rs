@@ -27,13 +27,16 @@ impl VolumePlanner {
             let (work, node) = (self.conversion_work(mirror, phase)?, mirror.record.primary);
             // A rollout may be rolled back to other mounts, a command may still fill the volume from them, and a backup
             // with the method `stop` ends soon.
-            let is_changing = work.replicas.iter().any(|(id, slot)| {
-                let rollout = self.state.service(*id).and_then(|one| one.rollout.as_ref());
-                let is_command = self.state.service(*id).is_some_and(|one| one.purpose.is_some());
-                rollout.is_some_and(|one| one.is_in_progress())
-                    || (is_command && self.state.instances_of(*id).any(|one| one.is_live()))
-                    || self.state.volumes().stopped_for(*id, *slot).is_some()
-            });
+            let is_command = |id| self.state.service(id).is_some_and(|one| one.purpose.is_some());
+            let awaits_service =
+                !work.replicas.is_empty() && work.replicas.iter().all(|(id, _)| is_command(*id));
+            let is_changing = awaits_service
+                || work.replicas.iter().any(|(id, slot)| {
+                    let rollout = self.state.service(*id).and_then(|one| one.rollout.as_ref());
+                    rollout.is_some_and(|one| one.is_in_progress())
+                        || (is_command(*id) && self.state.instances_of(*id).any(|one| one.is_live()))
+                        || self.state.volumes().stopped_for(*id, *slot).is_some()
+                });
             let (target, stack) = (work.volumes.join(","), mirror.definition.stack.clone());
             let checked = self.check_conversion(mirror, &work);
             let task = VolumeTask { target, stack, ..self.new_task(id, VolumeWork::Move(work), node) };

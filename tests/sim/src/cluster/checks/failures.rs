@@ -176,7 +176,10 @@ impl SimCluster {
         if backup.is_empty() {
             let name = storage_of(&service.spec.name, &service.spec.container)?;
             let mut destroyed = self.nodes.iter().filter(|node| node.destroyed_at.is_some());
-            return destroyed.any(|node| node.stored.contains(name)).then_some(Excuse::DiskDestroyed);
+            let is_destroyed = destroyed.any(|node| node.stored.contains(name));
+            // Only a user's `node rm --force` removes a node with data.
+            let is_removed = self.raft.state.node(*target).is_none();
+            return is_destroyed.then_some(Excuse::DiskDestroyed).or(is_removed.then_some(Excuse::Requested));
         }
         let target = self.nodes.iter().position(|node| node.id == *target)?;
         self.is_disturbed(target).then_some(Excuse::NodeOutage)

@@ -21,7 +21,7 @@ use crate::{
     cluster::{SimCluster, engine::storage_of, rules::stops_first, sizing::memory_of, user::is_bad},
     coverage::Excuse,
     promise::Promise,
-    story::{FAILING_COMMAND, VERSION},
+    story::{FAILING_COMMAND, VERSION, VOLUME_IMAGE},
 };
 
 #[derive(Debug, Default)]
@@ -199,7 +199,10 @@ impl SimCluster {
                 state.instances_in(old.service, old.slot).filter(|one| one.beside == Some(old.id));
             stops_first(own) || spec.keeps_containers_of(own) || successors.any(|one| self.lacks_room(one))
         };
+        // A stack's anonymous volume has one writer, whatever the order.
+        let has_image_volume = state.spec_of(old).is_some_and(|own| own.container.image == VOLUME_IMAGE);
         stops_first(spec)
+            || (has_image_volume && !spec.is_in_project())
             || spec.update.order == UpdateOrder::Automatic
                 && state.spec_of(old).is_some_and(|own| cannot_overlap(own))
     }
