@@ -95,17 +95,8 @@ pub(super) async fn back_up(
             pause = Some(duration_to_wire(paused));
         }
         Some(Consistency::Hold(program)) => {
-            let mut program = ConsistencyCommand::start(node, container, program, true).await?;
-            program.first_line().await?;
-            input.start().await;
-            let is_copied = tokio::select! {
-                copied = wait_until_copied(&mut output, progress) => copied.map(|()| true)?,
-                ended = program.read_all() => ended.map(|()| false)?,
-            };
-            program.finish().await?;
-            if !is_copied {
-                return Err("the `hold` command exited before the volumes were copied".to_owned());
-            }
+            let program = ConsistencyCommand::start(node, container, program, true).await?;
+            while_held(program, &mut input, &mut output, progress).await?;
         }
     }
     // A volume may have been replaced in the meantime.
@@ -116,6 +107,24 @@ pub(super) async fn back_up(
     let mut result = result_with_backups(output.finish(progress).await?);
     result.backups.iter_mut().for_each(|backup| backup.pause = pause);
     Ok(v1::VolumeTaskResult { unwritten_directories, ..result })
+}
+
+async fn while_held(
+    mut program: ConsistencyCommand,
+    input: &mut VolumeProcessInput,
+    output: &mut VolumeProcessOutput,
+    progress: &watch::Sender<TransferProgress>,
+) -> Result<(), String> {
+    program.first_line().await?;
+    input.start().await;
+    let is_copied = tokio::select! {
+        copied = wait_until_copied(output, progress) => copied.map(|()| true)?,
+        ended = program.read_all() => ended.map(|()| false)?,
+    };
+    program.finish().await?;
+    is_copied
+        .then_some(())
+        .ok_or_else(|| "the `hold` command exited before the volumes were copied".to_owned())
 }
 
 /// Adds the directories that await their first write. Reading a replicated volume can block, so it is never surveyed.

@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, path::Path};
 
 use skein_common::service::{Mount, MountKind, ServiceSpec, Storage};
 use skein_master_state::{
-    ClusterState,
-    state::{DataKind, DataRecord},
+    ClusterState, FeatureLevel,
+    state::{DataKind, DataRecord, Service},
 };
 
 use super::{StorageAdmission, StorageIntent, StorageSurvey, StorageUse, describe};
@@ -22,6 +22,11 @@ pub(super) fn find(
     let mut found = BTreeSet::new();
     // Unknown for a removed service outside a project, or one that version 0.4 has removed.
     let old = current.map(|one| one.spec.container.mounts.as_slice()).or(removed);
+    // Masters of version 0.7 give each generation new anonymous volumes.
+    let renews = |old: &Service| {
+        state.level() < FeatureLevel::EIGHTH
+            && admission.after.service(old.id).is_some_and(|one| one.generation != old.generation)
+    };
     let sentence = |record: &DataRecord, instead: &str| {
         let mount = old.and_then(|old| at(old, record)).filter(|one| state.volumes().moved_to(one).is_none());
         let data = mount
@@ -66,7 +71,8 @@ pub(super) fn find(
                 continue;
             }
             let is_renewed = is_anonymous
-                && current.is_some_and(|one| !one.spec.is_in_project() && new.is_in_project())
+                && current
+                    .is_some_and(|one| !one.spec.is_in_project() && (new.is_in_project() || renews(one)))
                 && at(&new.container.mounts, record).is_none_or(|mount| mount.source.is_empty());
             // An existing replica with a volume waits for its node instead.
             let leaves_node = state.node(record.node).is_some_and(|node| {

@@ -116,6 +116,18 @@ fn a_service_follows_existing_data() {
 }
 
 #[test]
+fn a_stack_confirms_an_update_that_renews_its_anonymous_volume_during_an_upgrade() {
+    for (level, is_accepted) in [(FeatureLevel::FLOOR, false), (FeatureLevel::NEWEST, true)] {
+        let mut site = SurveyedCluster { cluster: cluster_at(level), ..SurveyedCluster::with_data(&[]) };
+        let mut spec = project("db", &[]);
+        spec.container.options = None;
+        let db = site.deploy(spec.clone()).unwrap();
+        report_volume(&mut site.cluster, db, true, "");
+        assert_eq!(site.deploy(with_image(spec, "db:2")).is_ok(), is_accepted);
+    }
+}
+
+#[test]
 fn a_stack_confirms_new_constraints_and_lost_data_like_a_project() {
     let in_stack = |sources: &[&str]| {
         let mut spec = project("db", sources);

@@ -36,7 +36,9 @@ pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand
                 step.state.release_data(name, *node);
                 // Triggers planning for the service.
                 let service = step.state.service_by_name(name).map(|one| Service::clone(one));
-                service.into_iter().for_each(|service| _ = step.put_service(service));
+                if let Some(service) = service {
+                    step.put_service(service);
+                }
             }
         }
         DataCommand::MissingDevices(nodes) => {

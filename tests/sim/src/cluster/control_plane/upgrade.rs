@@ -6,7 +6,7 @@ use skein_master_state::{Command, CommandKind, FeatureLevel, command::required_l
 
 use crate::{
     cluster::{SimCluster, user::UserCommand},
-    story::Action,
+    story::{Action, VOLUME_IMAGE},
 };
 
 impl SimCluster {
@@ -21,7 +21,14 @@ impl SimCluster {
     }
 
     pub(in crate::cluster) fn upgrade_for(&mut self, action: Action) {
-        if matches!(action, Action::RetireNode(_))
+        // Until then, the masters reject an update that would renew the anonymous volume of a stack.
+        let has_image_volume = self
+            .raft
+            .state
+            .services()
+            .any(|one| one.spec.container.image == VOLUME_IMAGE && !one.spec.is_in_project());
+        if (matches!(action, Action::RetireNode(_))
+            || (has_image_volume && matches!(action, Action::Service(..) | Action::Deploy(_))))
             && let Some(line) = self.upgrade()
         {
             self.narrate(&line);
