@@ -69,17 +69,7 @@ pub(super) async fn restore(
         None => (extract(leader, service, &backup, &request, node.id).await?, Vec::new()),
     };
     let last = if backup.volumes.is_empty() { TaskStep::Loading } else { TaskStep::Writing };
-    let remarks = match (&work, &replica) {
-        (VolumeWork::Restore(restore), Some(Replica { service, name, .. })) if restore.saves_first => {
-            let saved =
-                name.replacen(&service.spec.name, &format!("{}{BEFORE_RESTORE}", service.spec.name), 1);
-            vec![format!(
-                "the previous data was saved; to return to it, run skein volume restore {name} --from {saved}"
-            )]
-        }
-        (VolumeWork::Restore(restore), _) => omissions(state, restore, node.id),
-        _ => Vec::new(),
-    };
+    let remarks = remarks(state, &work, replica.as_ref(), node.id);
     let volumes = leader.volumes.clone();
     Ok(respond(leader, 2, async move |caller| {
         let response = |news| v1::RestoreVolumeBackupResponse { news: Some(news) };
@@ -113,6 +103,21 @@ pub(super) async fn restore(
             response(News::Restored(v1::VolumesRestored { node, moved_aside: written.moved_aside, notes }))
         }));
     }))
+}
+
+/// What the user must know once the restore has succeeded.
+fn remarks(state: &ClusterState, work: &VolumeWork, replica: Option<&Replica>, node: NodeId) -> Vec<String> {
+    match (work, replica) {
+        (VolumeWork::Restore(restore), Some(Replica { service, name, .. })) if restore.saves_first => {
+            let saved =
+                name.replacen(&service.spec.name, &format!("{}{BEFORE_RESTORE}", service.spec.name), 1);
+            vec![format!(
+                "the previous data was saved; to return to it, run skein volume restore {name} --from {saved}"
+            )]
+        }
+        (VolumeWork::Restore(restore), _) => omissions(state, restore, node),
+        _ => Vec::new(),
+    }
 }
 
 /// The result of the step that has restored the data. A missing path does not need the `last` one.

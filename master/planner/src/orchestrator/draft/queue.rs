@@ -323,8 +323,13 @@ impl<'a> PlanDraft<'a> {
             writer.until.into_iter().for_each(|until| self.wake(until));
             return false;
         }
+        self.is_vacated(waiting, beside)
+    }
+
+    /// Whether every predecessor has stopped, except the one that the instance starts `beside`.
+    fn is_vacated(&mut self, waiting: &QueuedInstance, beside: Option<InstanceId>) -> bool {
         // After a scale-down, the predecessor of the only replica can have any number.
-        let others = run.filter(|run| {
+        let others = self.state.service(waiting.service).filter(|run| {
             let spec = &run.spec;
             spec.replicas() == Some(1)
                 && spec.autoscale.is_none()

@@ -27,14 +27,10 @@ impl VolumePlanner {
             let (work, node) = (self.conversion_work(mirror, phase)?, mirror.record.primary);
             // A rollout may be rolled back to other mounts, a command may still fill the volume from them, and a backup
             // with the method `stop` ends soon.
-            let is_command = |id| self.state.service(id).is_some_and(|one| one.purpose.is_some());
-            let awaits_service =
-                !work.replicas.is_empty() && work.replicas.iter().all(|(id, _)| is_command(*id));
-            let is_changing = awaits_service
+            let is_changing = self.has_passing_user(&work.volumes)
                 || work.replicas.iter().any(|(id, slot)| {
                     let rollout = self.state.service(*id).and_then(|one| one.rollout.as_ref());
                     rollout.is_some_and(|one| one.is_in_progress())
-                        || (is_command(*id) && self.state.instances_of(*id).any(|one| one.is_live()))
                         || self.state.volumes().stopped_for(*id, *slot).is_some()
                 });
             let (target, stack) = (work.volumes.join(","), mirror.definition.stack.clone());
@@ -44,6 +40,20 @@ impl VolumePlanner {
                 Ok(()) => self.enter(&task, TaskStep::Queued, Vec::new()),
                 Err(reason) => self.fail(&task, &reason),
             })
+        })
+    }
+
+    /// Whether a command still uses the volumes, or is their only user. The masters forget their node together with it.
+    fn has_passing_user(&self, volumes: &[String]) -> bool {
+        let users = self
+            .state
+            .services()
+            .filter(|one| one.spec.named_volumes().any(|mount| volumes.contains(&mount.source)));
+        let (commands, services): (Vec<_>, Vec<_>) = users.partition(|one| one.purpose.is_some());
+        commands.iter().any(|one| {
+            services.is_empty()
+                || one.deleting
+                || self.state.instances_of(one.id).any(|instance| instance.is_live())
         })
     }
 

@@ -280,10 +280,8 @@ impl SimCluster {
                     self.coverage.check(Promise::BackupsAreConsistent);
                 }
                 if let Some(writer) = self.nodes[node].engine.user_of(volume).filter(|_| stops) {
-                    self.violate(
-                        Promise::BackupsAreConsistent,
-                        format!("{writer} uses {volume} during its backup"),
-                    );
+                    let message = format!("{writer} uses {volume} during its backup");
+                    self.violate(Promise::BackupsAreConsistent, message);
                 }
                 self.save_on_holders(task)?;
                 let is_own = |one: &Snapshot| {
