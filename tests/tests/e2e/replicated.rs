@@ -232,8 +232,9 @@ pub async fn a_directory_becomes_a_volume_that_only_down_with_volumes_deletes() 
     let home = cluster.node("n1")?;
     home.import_busybox().await?;
     let file = |mount: &str| {
-        let app =
-            format!("image: 'box:1', command: sleep 1d, stop_signal: SIGKILL, volumes: ['{mount}:/data']");
+        let app = format!(
+            "image: 'box:1', command: sleep 1d, restart: always, stop_signal: SIGKILL, volumes: ['{mount}:/data']"
+        );
         format!("name: notes\nservices: {{ app: {{ {app} }} }}\nvolumes: {{ data: {REPLICATED} }}\n")
     };
     home.write("compose.yaml", file("./data"))?;

@@ -22,11 +22,7 @@ pub(super) fn find(
     let mut found = BTreeSet::new();
     // Unknown for a removed service outside a project, or one that version 0.4 has removed.
     let old = current.map(|one| one.spec.container.mounts.as_slice()).or(removed);
-    // Masters of version 0.7 give each generation new anonymous volumes.
-    let renews = |old: &Service| {
-        state.level() < FeatureLevel::EIGHTH
-            && admission.after.service(old.id).is_some_and(|one| one.generation != old.generation)
-    };
+
     let sentence = |record: &DataRecord, instead: &str| {
         let mount = old.and_then(|old| at(old, record)).filter(|one| state.volumes().moved_to(one).is_none());
         let data = mount
@@ -71,8 +67,9 @@ pub(super) fn find(
                 continue;
             }
             let is_renewed = is_anonymous
-                && current
-                    .is_some_and(|one| !one.spec.is_in_project() && (new.is_in_project() || renews(one)))
+                && current.is_some_and(|one| {
+                    !one.spec.is_in_project() && (new.is_in_project() || renews_volumes(admission, one))
+                })
                 && at(&new.container.mounts, record).is_none_or(|mount| mount.source.is_empty());
             // An existing replica with a volume waits for its node instead.
             let leaves_node = state.node(record.node).is_some_and(|node| {
@@ -93,6 +90,12 @@ pub(super) fn find(
         found.extend(report.filter(|report| report.has_data).map(|_| sentence(&record, &instead)));
     }
     found
+}
+
+/// Until the upgrade is complete, each generation outside a project gets new anonymous volumes.
+fn renews_volumes(admission: StorageAdmission<'_>, old: &Service) -> bool {
+    admission.before.level() < FeatureLevel::EIGHTH
+        && admission.after.service(old.id).is_some_and(|one| one.generation != old.generation)
 }
 
 /// Whether the service could only read data that another one keeps. A writer would continue in its container's files.
