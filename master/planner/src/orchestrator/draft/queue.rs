@@ -298,6 +298,10 @@ impl<'a> PlanDraft<'a> {
         if self.plan.jobs.iter().any(|step| step.service == waiting.service) {
             return false;
         }
+        // A run would find the lost host paths and volumes of its owner empty.
+        let owner = run.filter(|run| run.spec.data_mounts().next().is_some()).and_then(|run| run.owner);
+        let owner = owner.filter(|id| state.volumes().lacks_data(*id, waiting.slot));
+        let volume_task = volume_task.or_else(|| state.volumes().stopped_for(owner?, waiting.slot));
         let earlier = run.and_then(|run| replaced_run(state, run));
         let cause = earlier.map(|earlier| format!("waiting for {earlier} to stop"));
         let cause = cause

@@ -174,9 +174,9 @@ impl SimCluster {
     fn cause_of_data_loss(&self, service: &Service, cause: &StopCause) -> Option<Excuse> {
         let StopCause::Restore { backup, node: target, .. } = cause else { return None };
         if backup.is_empty() {
-            let name = storage_of(&service.spec.name, &service.spec.container)?;
+            let name = storage_of(&service.spec.name, &service.spec.container);
             let mut destroyed = self.nodes.iter().filter(|node| node.destroyed_at.is_some());
-            let is_destroyed = destroyed.any(|node| node.stored.contains(name));
+            let is_destroyed = destroyed.any(|node| name.is_some_and(|name| node.stored.contains(name)));
             // Only a user's `node rm --force` removes a node with data.
             let is_removed = self.raft.state.node(*target).is_none();
             return is_destroyed.then_some(Excuse::DiskDestroyed).or(is_removed.then_some(Excuse::Requested));
