@@ -113,7 +113,9 @@
   title="Backups"
   source={hasRepository ? backups : settings}
   rows={backups.data?.backups}
-  empty={hasRepository ? 'No backups yet.' : 'Backups start with the first data. They need a cluster key, and agents that run as root.'}
+  empty={hasRepository
+    ? 'No backups yet.'
+    : 'Backups start with the first data. They need a cluster key, and agents that run as root.'}
   command={hasRepository ? 'skein volume backup SERVICE' : undefined}
   columns={[
     { title: 'Replica', cell: replicaOf },
