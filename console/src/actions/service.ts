@@ -198,7 +198,8 @@ const BACKUP_METHODS = {
   hold: 'The hold command runs during the copy.',
   pause: 'Each container is frozen during its copy.',
   stop: 'Each instance is stopped during its copy.',
-  none: 'The volumes are copied while in use.',
+  unpaused: 'The volumes are copied while in use.',
+  none: 'The containers that write to the data are frozen briefly.',
 };
 
 export function backUpVolumes(service: Service): Action {
