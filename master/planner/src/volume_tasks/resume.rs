@@ -44,7 +44,7 @@ impl VolumePlanner {
         effects
     }
 
-    /// Rejects a restore whose records the masters cannot store yet. `Release` records a project's host paths by itself.
+    /// Rejects a restore whose records the masters cannot store yet. `Release` already records a project's host paths.
     pub(super) fn check_level(&self, restore: &RestoreWork, node: NodeId) -> Result<(), String> {
         let is_project = self.state.service(restore.service).is_some_and(|one| one.spec.is_in_project());
         let data = self.new_records((restore.service, restore.slot), node, Some(restore));

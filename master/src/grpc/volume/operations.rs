@@ -67,7 +67,7 @@ impl OperationService for Api {
         let leader = on_leader!(self, OperationServiceClient::drain_node(&request));
         let state = self.present_state().await?;
         let request = request.into_inner();
-        // A move records by itself what it leaves behind.
+        // A move updates the records of the data that it leaves behind.
         let releases = request.accept_storage_change && !request.move_data && !request.validate_only;
         if releases {
             self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;

@@ -45,7 +45,7 @@ impl Bindings {
     }
 
     pub fn binds(&self, node: usize, service: &str, container: &ContainerSpec, slot: u32) -> bool {
-        // Nobody knows before its start whether a new image still declares the volume.
+        // The masters cannot tell whether a new image declares the volume until its container starts.
         let own = (service.to_owned(), if container.is_in_project() { 1 } else { slot });
         keys(service, container, slot)
             .chain([own])
