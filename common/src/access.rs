@@ -23,7 +23,7 @@ const SHORT: usize = 12;
 /// What a user may do. Each role includes the permissions of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// Reads everything except secrets.
+    /// Reads status and logs. See [`ReadScope::shows_values`] for what stays hidden.
     Viewer,
     /// Changes the stacks of [`User::stacks`].
     Deployer,
@@ -107,6 +107,9 @@ impl User {
             found.add("user.stacks", format!("{stack:?} is not a valid stack name"));
         }
         match self.role {
+            Role::Operator | Role::Admin if !self.stacks.is_empty() => {
+                found.add("user.stacks", "apply only to viewers and deployers");
+            }
             Role::Operator | Role::Admin if self.restricted => {
                 found.add("user.restricted", "applies only to viewers and deployers");
             }
@@ -116,10 +119,7 @@ impl User {
             Role::Deployer => {}
             _ if !self.privileges.is_empty() => found.add("user.privileges", "apply only to deployers"),
             _ if !self.restricted && !self.stacks.is_empty() => {
-                found.add(
-                    "user.stacks",
-                    "apply only to deployers, and to viewers that are restricted (--restricted)",
-                );
+                found.add("user.stacks", "a viewer who reads all stacks has none of its own: omit them");
             }
             _ => {}
         }
@@ -240,7 +240,7 @@ mod tests {
         let restricted = |role, stacks: &[&str]| fields(&User { restricted: true, ..user(role, stacks) });
         assert!(restricted(Role::Viewer, &["shop"]).is_empty());
         assert_eq!(restricted(Role::Viewer, &[]), ["user.stacks"]);
-        assert_eq!(restricted(Role::Operator, &["shop"]), ["user.restricted"]);
+        assert_eq!(restricted(Role::Operator, &[]), ["user.restricted"]);
         let name = "-a b".to_owned();
         assert_eq!(fields(&User { name, ..user(Role::Admin, &[]) }), ["user.name"]);
     }

@@ -87,7 +87,7 @@ test("a reverse proxy that trusts the cluster's CA serves it under a path", asyn
   proxy.close().closeAllConnections();
 });
 
-for (const [rank, role] of ['viewer', "deployer --stack 'sh*'", 'operator', 'admin'].entries()) {
+for (const [rank, role] of ['viewer', "deployer --stack 'sh*' --read-all-stacks", 'operator', 'admin'].entries()) {
   test(`the role ${role} is offered only what it may do`, async ({ page }) => {
     await logInAs(page, `user${rank}`, role);
     const link = (name: string): ReturnType<typeof button> => page.getByRole('link', { name, exact: true });

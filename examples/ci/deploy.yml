@@ -4,7 +4,7 @@
 # Create two users, so that a pull request cannot change or read production:
 #
 #   skein user add production --role deployer --stack shop
-#   skein user add review --role deployer --stack 'review-*' --restricted
+#   skein user add review --role deployer --stack 'review-*'
 #   skein owner set host shop.example.com --stack shop
 #   skein token create production
 #   skein token create review

@@ -36,7 +36,7 @@ impl ApiClient {
 
     /// Creates or changes a user.
     pub async fn set_user(&self, user: User) -> Result<User, Failure> {
-        let request = v1::SetUserRequest { user: Some(user) };
+        let request = v1::SetUserRequest { read_all_stacks: !user.restricted, user: Some(user) };
         call!(self, RetrySafety::Write, access.set_user(request), user)
     }
 

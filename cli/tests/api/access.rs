@@ -165,8 +165,18 @@ async fn new_tokens_are_printed_with_the_command_that_uses_them() {
         ),
         (
             "user add anna --role deployer --stack shop",
+            "anna updated: restricted deployer for shop\n",
+            "replaced the previous permissions of anna: admin\nanna can now read only these stacks\n",
+        ),
+        (
+            "user add anna --role deployer --stack shop --restricted",
+            "anna updated: restricted deployer for shop\n",
+            "",
+        ),
+        (
+            "user add anna --role deployer --stack shop --read-all-stacks",
             "anna updated: deployer for shop\n",
-            "replaced the previous permissions of anna: admin\n",
+            "replaced the previous permissions of anna: restricted deployer for shop\nanna can now read all stacks\n",
         ),
         ("user login anna -q", "skein login skl_1@m1:7070,m2:7070\n", ""),
         (

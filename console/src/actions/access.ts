@@ -44,8 +44,8 @@ export const addUser: Action = {
     { name: 'name', label: 'Name', required: true },
     { name: 'role', label: 'Role', initial: 'viewer', choices: Object.keys(ROLES) },
     {
-      name: 'restricted',
-      label: 'Hide other stacks from this user',
+      name: 'readsAll',
+      label: 'Let this user read all stacks',
       kind: 'checkbox',
       applies: ({ role }) => role === 'viewer' || role === 'deployer',
     },
@@ -54,12 +54,14 @@ export const addUser: Action = {
       label: 'Stacks',
       placeholder: 'shop, review-*',
       required: true,
-      applies: ({ role, restricted }) => role === 'deployer' || (role === 'viewer' && !!restricted),
+      applies: ({ role, readsAll }) => role === 'deployer' || (role === 'viewer' && !readsAll),
     },
   ],
-  async plan({ name = '', role = '', restricted, stacks = '' }) {
+  async plan({ name = '', role = '', readsAll, stacks = '' }) {
     if (!/^[\w.@-]{1,64}$/.test(name)) throw new Error('A name has up to 64 letters, digits, “_”, “.”, “-” and “@”.');
-    const user = { name, role: ROLES[role], stacks: stacks.split(/[\s,]+/).filter(Boolean), restricted: !!restricted };
+    const own = stacks.split(/[\s,]+/).filter(Boolean);
+    const readAllStacks = own.length > 0 && !!readsAll;
+    const user = { name, role: ROLES[role], stacks: own, restricted: own.length > 0 && !readsAll };
     // SetUser would replace the permissions of an existing user.
     async function checkIsNew(): Promise<void> {
       if ((await call(listUsers, {})).users.some((other) => other.name === name))
@@ -75,11 +77,11 @@ export const addUser: Action = {
         '--role',
         role,
         ...user.stacks.flatMap((stack) => ['--stack', stack]),
-        ...(restricted ? ['--restricted'] : []),
+        ...(readAllStacks ? ['--read-all-stacks'] : []),
       ),
       async apply(_, __, show) {
         await checkIsNew();
-        await call(setUser, { user });
+        await call(setUser, { user, readAllStacks });
         show(await invite(name));
       },
     };

@@ -176,7 +176,9 @@ impl AccessService for Api {
     }
 
     async fn set_user(&self, request: Request<v1::SetUserRequest>) -> RpcResult<v1::SetUserResponse> {
-        let user = request.into_inner().user.unwrap_or_default();
+        let v1::SetUserRequest { user, read_all_stacks } = request.into_inner();
+        let mut user = user.unwrap_or_default();
+        user.restricted |= !user.stacks.is_empty() && !read_all_stacks;
         let user = Arc::new(User::try_from(user).map_err(CallError::from)?);
         self.change_access(AccessCommand::SetUser { user: user.clone() }).await?;
         Ok(Response::new(v1::SetUserResponse { user: Some(user.as_ref().into()) }))

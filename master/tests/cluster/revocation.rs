@@ -30,7 +30,8 @@ async fn a_master_that_missed_a_revocation_rejects_the_token() {
     let refused = until("the master responds", async || {
         let user = v1::User { name: "ben".to_owned(), role: v1::Role::Admin.into(), ..Default::default() };
         let mut client = AccessServiceClient::new(cluster.channel(2, &token));
-        let error = client.set_user(v1::SetUserRequest { user: Some(user) }).await.unwrap_err();
+        let error =
+            client.set_user(v1::SetUserRequest { user: Some(user), ..Default::default() }).await.unwrap_err();
         (error.code() != Code::Unavailable).then_some(error)
     })
     .await;

@@ -140,13 +140,13 @@ impl SecuredCluster {
         InterceptedService::new(trust.connect_lazy(&self.endpoint(master)), Bearer(token.to_owned()))
     }
 
-    /// Creates a user, and returns an API token after a login.
+    /// Creates a user who reads all stacks, and returns an API token after a login.
     pub async fn user(&self, name: &str, role: v1::Role, stacks: &[&str]) -> String {
         let stacks = stacks.iter().map(ToString::to_string).collect();
         let user = Some(v1::User { name: name.to_owned(), role: role.into(), stacks, ..Default::default() });
         let mut root = AccessServiceClient::new(self.root());
-        eventually(async || root.clone().set_user(v1::SetUserRequest { user: user.clone() }).await.ok())
-            .await;
+        let request = v1::SetUserRequest { user, read_all_stacks: true };
+        eventually(async || root.clone().set_user(request.clone()).await.ok()).await;
         let (kind, user) = (v1::TokenKind::Login.into(), name.to_owned());
         let login =
             root.create_token(v1::CreateTokenRequest { kind, user, ..Default::default() }).await.unwrap();

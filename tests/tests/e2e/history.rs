@@ -76,7 +76,7 @@ pub async fn logs_outlive_their_containers_and_match_docker_and_grep() -> Result
     ensure!(last.lines().count() == 3 && matching.ends_with(&last), "{last}");
     ensure!(logs(&cluster, "logs shop_web --until 1h").await.is_err(), "found lines from an hour ago");
     for (user, stack, may_read) in [("ann", "sho*", true), ("bob", "shop_*", false)] {
-        cluster.log_in(user, &["--role", "viewer", "--stack", stack, "--restricted"]).await?;
+        cluster.log_in(user, &["--role", "viewer", "--stack", stack]).await?;
         for target in ["shop_web", instances[0].id.as_str()] {
             let read = cluster.skein_as(user, &["logs", "--all", "-n", "1", target]).await;
             ensure!(read.is_ok() == may_read, "{user}: {read:?}");

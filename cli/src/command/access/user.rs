@@ -34,7 +34,7 @@ pub struct LsArgs {}
 #[command(after_help = "\
 Examples:
   skein user add anna --role admin
-  skein user add ben --role viewer --stack shop --restricted
+  skein user add ben --role viewer --stack shop
   skein user add ci --role deployer --stack shop --stack 'review-*'
   skein user add ci --role deployer --stack shop --allow bind-mounts --allow sysctls")]
 pub struct AddArgs {
@@ -44,12 +44,15 @@ pub struct AddArgs {
     /// Role of the user; each role includes the permissions of the previous ones
     #[arg(long, value_enum)]
     pub role: RoleArg,
-    /// Stack that a deployer can modify, or that a restricted user can read; NAME* matches all stacks that start with
-    /// NAME; can be repeated
+    /// Stack that the user can read, and as a deployer modify; all other stacks are hidden; NAME* matches all stacks
+    /// that start with NAME; can be repeated
     #[arg(long, value_name = "STACK", add = ArgValueCompleter::new(completion::stacks))]
     pub stack: Vec<String>,
-    /// Hide all other stacks from this viewer or deployer, including their logs, events, metrics and images
+    /// Let a deployer also read all other stacks as a viewer does, including their logs
     #[arg(long, requires = "stack")]
+    pub read_all_stacks: bool,
+    /// Hide all other stacks, which is the default
+    #[arg(long, hide = true, requires = "stack", conflicts_with = "read_all_stacks")]
     pub restricted: bool,
     /// Allow a deployer to use settings that affect nodes, masters or other stacks; can be repeated
     #[arg(long, value_enum, value_name = "SETTING")]
@@ -79,7 +82,7 @@ pub struct RmArgs {
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum RoleArg {
-    /// Can read everything except secrets
+    /// Can read status and logs, but not the values of variables, commands, configs or secrets
     Viewer,
     /// Can modify the stacks specified with --stack
     Deployer,
@@ -159,8 +162,8 @@ async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
     let user = User {
         name: args.name,
         role: v1::Role::from(args.role).into(),
+        restricted: args.restricted || !(args.stack.is_empty() || args.read_all_stacks),
         stacks: args.stack,
-        restricted: args.restricted,
         privileges: args.allow.into_iter().map(|one| v1::Privilege::from(one).into()).collect(),
     };
     let user = app.api.set_user(user).await?;
@@ -171,8 +174,9 @@ async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
             rights(previous)
         ));
     }
-    if !user.restricted && previous.as_ref().is_some_and(|previous| previous.restricted) {
-        app.terminal.note(&format!("{} can now read all stacks; to undo that, add --restricted", user.name));
+    if previous.as_ref().is_some_and(|previous| previous.restricted != user.restricted) {
+        let stacks = if user.restricted { "only these stacks" } else { "all stacks" };
+        app.terminal.note(&format!("{} can now read {stacks}", user.name));
     }
     if previous.is_some() || !matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
         return app.print_done(&user, &format!("{} updated: {}", user.name, rights(&user)));

@@ -131,10 +131,9 @@ impl Fixture {
         assert_eq!(reply.code, Code::Ok, "{name}: {}", reply.text);
     }
 
-    /// Connects a user who is restricted to [`OWN`] to the follower, so that the restriction must survive forwarding.
+    /// Connects a user of [`OWN`] to the follower, so that the default restriction must survive forwarding.
     pub async fn restricted(&self, name: &str, role: v1::Role) -> AuthenticatedChannel {
-        let user =
-            json!({ "name": name, "role": role.as_str_name(), "stacks": [OWN.stack], "restricted": true });
+        let user = json!({ "name": name, "role": role.as_str_name(), "stacks": [OWN.stack] });
         self.write("AccessService/SetUser", json!({ "user": user })).await;
         let token = self.token(v1::TokenKind::Api, name).await;
         self.cluster.masters[1].store().linearize().await.unwrap();
