@@ -16,7 +16,7 @@ pub struct User {
     pub privileges: ::prost::alloc::vec::Vec<i32>,
     /// Limits what a viewer or deployer can read to `stacks`. Lists and watches omit the objects of other stacks, and a
     /// request for one fails with NOT_FOUND. Calls about pools and the alert configuration fail with PERMISSION_DENIED.
-    /// Masters that predate this field ignore it, so check that it is set in SetUserResponse.
+    /// SetUser sets it for every user with `stacks`, unless the request has `read_all_stacks`.
     #[prost(bool, tag = "5")]
     pub restricted: bool,
 }
@@ -123,6 +123,9 @@ pub struct SetUserRequest {
     /// Required.
     #[prost(message, optional, tag = "1")]
     pub user: ::core::option::Option<User>,
+    /// Lets a deployer also read the stacks that it cannot modify. Has no effect if `user.restricted` is set.
+    #[prost(bool, tag = "2")]
+    pub read_all_stacks: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4418,6 +4421,8 @@ pub enum MemberState {
     Lost = 4,
     /// It runs but is not ready, and receives new connections only while no instance of its service is serving.
     Fallback = 5,
+    /// It is a project's replica that runs but is not ready. Names list it, but it receives no balanced connections.
+    Running = 6,
 }
 impl MemberState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4432,6 +4437,7 @@ impl MemberState {
             Self::Stopping => "MEMBER_STATE_STOPPING",
             Self::Lost => "MEMBER_STATE_LOST",
             Self::Fallback => "MEMBER_STATE_FALLBACK",
+            Self::Running => "MEMBER_STATE_RUNNING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4443,6 +4449,7 @@ impl MemberState {
             "MEMBER_STATE_STOPPING" => Some(Self::Stopping),
             "MEMBER_STATE_LOST" => Some(Self::Lost),
             "MEMBER_STATE_FALLBACK" => Some(Self::Fallback),
+            "MEMBER_STATE_RUNNING" => Some(Self::Running),
             _ => None,
         }
     }
@@ -6714,7 +6721,7 @@ pub struct HomeVolume {
 }
 /// A repository in restic format.
 #[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeRepository {
     /// `cluster`, the absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX.
@@ -6726,6 +6733,24 @@ pub struct VolumeRepository {
     /// Settings for an s3:// location. Unset for a directory.
     #[prost(message, optional, tag = "3")]
     pub s3: ::core::option::Option<S3Access>,
+    /// For `cluster`: one further repository for each cluster key after the first, latest first.
+    #[prost(message, repeated, tag = "4")]
+    pub rotated: ::prost::alloc::vec::Vec<RotatedRepository>,
+    /// The directory in `rotated` that receives new backups. If empty, the location itself does.
+    #[prost(string, tag = "5")]
+    pub current_directory: ::prost::alloc::string::String,
+}
+/// The repository of a cluster key that has replaced another.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RotatedRepository {
+    /// The name of its directory within the location.
+    #[prost(string, tag = "1")]
+    pub directory: ::prost::alloc::string::String,
+    /// Its encryption password.
+    #[prost(string, tag = "2")]
+    pub password: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7213,7 +7238,8 @@ pub struct Service {
     /// Assigned by the cluster.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// The desired configuration.
+    /// The desired configuration. Unless the caller may modify the service, commands and the values of variables, labels,
+    /// headers and driver options read as `<redacted>`, here and in every other response. Writes reject such a spec.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<ServiceSpec>,
     /// Version of the spec. Incremented by changes that require instances to be replaced.
@@ -12633,9 +12659,9 @@ pub mod instance_service_client {
         /// running or its engine rejects the request, and UNAVAILABLE (NODE_UNREACHABLE, EXEC_LOST) if its node is or becomes
         /// unreachable.
         ///
-        /// Canceling the call terminates the command: its stdin is closed, and its process group receives SIGHUP, followed by
-        /// SIGKILL two seconds later. If the agent lacks permission to signal processes on the node, it only closes stdin, and
-        /// a command that ignores this keeps running until its container exits.
+        /// Canceling the call closes the command's input and output, and terminates its processes, children before their
+        /// parents: with SIGINT or SIGHUP, and with SIGKILL two seconds later. A process keeps running if it cannot be
+        /// terminated without leaving a killed child to the container's first process, or if the agent may not signal it.
         pub async fn exec(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ExecRequest>,
@@ -12747,9 +12773,9 @@ pub mod instance_service_server {
         /// running or its engine rejects the request, and UNAVAILABLE (NODE_UNREACHABLE, EXEC_LOST) if its node is or becomes
         /// unreachable.
         ///
-        /// Canceling the call terminates the command: its stdin is closed, and its process group receives SIGHUP, followed by
-        /// SIGKILL two seconds later. If the agent lacks permission to signal processes on the node, it only closes stdin, and
-        /// a command that ignores this keeps running until its container exits.
+        /// Canceling the call closes the command's input and output, and terminates its processes, children before their
+        /// parents: with SIGINT or SIGHUP, and with SIGKILL two seconds later. A process keeps running if it cannot be
+        /// terminated without leaving a killed child to the container's first process, or if the agent may not signal it.
         async fn exec(
             &self,
             request: tonic::Request<tonic::Streaming<super::ExecRequest>>,
@@ -14313,6 +14339,9 @@ pub struct Hello {
     /// Whether the agent supports RestoreVolumes.only_missing.
     #[prost(bool, tag = "18")]
     pub restores_missing_paths: bool,
+    /// Whether the agent supports VolumeRepository.rotated, and can hold the files of such repositories.
+    #[prost(bool, tag = "126")]
+    pub supports_rotated_backups: bool,
     /// The oldest protocol version that the agent supports.
     #[prost(uint32, tag = "12")]
     pub oldest_protocol: u32,
@@ -18745,7 +18774,7 @@ pub struct ConfigSpec {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// At most 1,000 KiB.
+    /// At most 1,000 KiB. Reads as `<redacted>` unless the caller may modify a stack that owns or mounts the config.
     #[prost(bytes = "bytes", tag = "3")]
     pub content: ::prost::bytes::Bytes,
 }
@@ -23092,7 +23121,7 @@ pub struct HetznerProvider {
     /// Name of a private network to attach.
     #[prost(string, tag = "5")]
     pub network: ::prost::alloc::string::String,
-    /// Names of firewalls to apply.
+    /// Names of firewalls to apply. At least one is required, because every server has a public address.
     #[prost(string, repeated, tag = "6")]
     pub firewalls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Names of SSH keys to install.
@@ -25049,6 +25078,7 @@ pub struct Deployment {
     pub needs_user: bool,
     /// A Compose file that deploys the same services, and refers to secrets and most configs as external. Only set with
     /// include_definition, and only if the deployment came with one. Omitted services are taken from earlier files.
+    /// Reads as `<redacted>` unless the caller may modify the stack.
     #[prost(string, tag = "17")]
     pub compose_file: ::prost::alloc::string::String,
     /// How the stack's files are read.
@@ -25161,7 +25191,7 @@ pub struct DeployStackRequest {
     /// Time from the stop signal to SIGKILL for the containers that are replaced or pruned. Default: their stop_grace.
     #[prost(message, optional, tag = "31")]
     pub stop_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// A Compose file for GetDeployment to return. Every viewer can read it.
+    /// A Compose file for GetDeployment to return.
     #[prost(string, tag = "8")]
     pub compose_file: ::prost::alloc::string::String,
     /// A description for the history, of up to 1,024 bytes.
