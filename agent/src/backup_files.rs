@@ -62,8 +62,9 @@ impl BackupFiles {
             if_present(fs::remove_dir_all(copy.root.join(PARTIAL)))?;
             *latest = own;
         }
+        let (_, within_repository) = VolumeBackupConfig::split_path(&request.path);
         match request.action() {
-            Action::List if request.path.bytes().all(|byte| byte.is_ascii_lowercase()) => {
+            Action::List if within_repository.bytes().all(|byte| byte.is_ascii_lowercase()) => {
                 copy.list(&request.path)
             }
             _ if !is_repository_file(&request.path) => Err(invalid.into()),
@@ -154,7 +155,7 @@ impl RepositoryCopy {
 
     fn check_space(&self, request: &Request) -> io::Result<()> {
         // A prune must write an index before it can free anything.
-        if self.task.exclusive && !request.path.starts_with("data/") {
+        if self.task.exclusive && !VolumeBackupConfig::split_path(&request.path).1.starts_with("data/") {
             return Ok(());
         }
         let used: u64 = self.sizes("")?.values().sum();
@@ -182,7 +183,7 @@ impl RepositoryCopy {
 
 fn is_repository_file(path: &str) -> bool {
     let is_id = |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    match path.split('/').collect::<Vec<_>>()[..] {
+    match VolumeBackupConfig::split_path(path).1.split('/').collect::<Vec<_>>()[..] {
         ["config"] => true,
         ["keys" | "index" | "snapshots", name] => is_id(name),
         ["data", prefix, name] => is_id(name) && name[..2] == *prefix,
@@ -232,6 +233,20 @@ mod tests {
             assert_eq!(holder.files((1, 0)), files);
         }
         assert_eq!(holder.ask((1, 0), Action::Read, chunk(1, "")).unwrap().data, "bcd");
+    }
+
+    #[test]
+    fn the_repository_of_a_rotated_key_is_stored_and_listed_separately() {
+        let holder = Holder::new();
+        let write = |directory| {
+            let path = format!("{directory}/index/{:064}", 0);
+            holder.ask((1, 1), Action::Write, Request { path, ..chunk(0, "abcd") }).is_ok()
+        };
+        assert_eq!(["key-0a", "key-0a/..", "key-..", "other"].map(write), [true, false, false, false]);
+        for (path, files) in [("", 1), ("key-0a/index", 1), ("index", 0)] {
+            let request = Request { path: path.to_owned(), ..Request::default() };
+            assert_eq!(holder.ask((1, 0), Action::List, request).unwrap().files.len(), files, "{path}");
+        }
     }
 
     #[test]

@@ -269,6 +269,7 @@ impl Session {
             network: self.parts.network.as_ref().map(NetworkHandle::status),
             neighbours: Vec::new(),
             takes_token: !self.credentials.is_secure(),
+            supports_rotated_backups: true,
         }
     }
 

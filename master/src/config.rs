@@ -81,6 +81,8 @@ enum MasterSubcommand {
     VolumeBackupPassword {
         /// The file with the cluster key. It must not be locked.
         key_file: PathBuf,
+        /// The directory of the repository to open [default: the one that receives new backups]
+        repository: Option<PathBuf>,
     },
     /// Write the man pages to a directory (used for packaging).
     #[command(hide = true)]
@@ -256,7 +258,7 @@ pub enum MasterInvocation {
     Recover { data_dir: PathBuf, cause: RecoverCause },
     Restore(Box<RestoreOptions>),
     NewKey { file: PathBuf },
-    VolumeBackupPassword { key_file: PathBuf },
+    VolumeBackupPassword { key_file: PathBuf, repository: Option<PathBuf> },
 }
 
 impl MasterInvocation {
@@ -279,8 +281,8 @@ impl MasterInvocation {
             }
             MasterSubcommand::Restore(options) => return Ok(Self::Restore(options)),
             MasterSubcommand::NewKey { file } => return Ok(Self::NewKey { file }),
-            MasterSubcommand::VolumeBackupPassword { key_file } => {
-                return Ok(Self::VolumeBackupPassword { key_file });
+            MasterSubcommand::VolumeBackupPassword { key_file, repository } => {
+                return Ok(Self::VolumeBackupPassword { key_file, repository });
             }
             MasterSubcommand::Manual { folder } => {
                 return Err(settings::write_manual(CommandLine::command(), folder));

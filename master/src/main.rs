@@ -51,9 +51,9 @@ fn main() -> ExitCode {
             logs::init(LogFormat::Text, "warn,openraft=off", None);
             restore(&options)
         }
-        Ok(MasterInvocation::VolumeBackupPassword { key_file }) => {
+        Ok(MasterInvocation::VolumeBackupPassword { key_file, repository }) => {
             skein_security::ClusterKey::load(&key_file)
-                .map(|key| println!("{}", key.volume_backup_password()))
+                .map(|key| println!("{}", key.volume_backup_password(repository.as_deref())))
                 .map_err(|error| (74, error.into()))
         }
         Ok(MasterInvocation::NewKey { file }) => joining::new_key(&file).map_err(|error| (74, error.into())),

@@ -717,6 +717,7 @@ fn hello_announces_everything_that_a_leader_of_0_7_reads() {
         network: None,
         neighbours: Vec::new(),
         takes_token: false,
+        supports_rotated_backups: true,
     };
     let wire = v1::Hello::from(&hello);
     assert!(wire.joins_parts && wire.scoped_routing && wire.routing_digest.is_some());

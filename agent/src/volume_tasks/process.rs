@@ -11,7 +11,7 @@ use bytes::Bytes;
 use skein_proto::v1;
 use skein_volumes_protocol::{
     Backup, FromProcess, INHERITED_ENVIRONMENT, RepositoryConfig, RepositoryOperation, RepositoryTask,
-    S3Access, ToProcess, TransferProgress, relay::RelayAccess,
+    RotatedRepositories, S3Access, ToProcess, TransferProgress, relay::RelayAccess,
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -49,19 +49,21 @@ pub(super) fn repository(
     wire: v1::VolumeRepository,
     relay: Option<RelayAccess>,
 ) -> Result<RepositoryConfig, String> {
-    let v1::VolumeRepository { location, password, s3 } = wire;
+    let v1::VolumeRepository { location, password, s3, rotated, current_directory } = wire;
     if password.is_empty() {
         return Err(format!("repository {location}: a password is required"));
     }
     let s3 = s3.map(|v1::S3Access { endpoint, region, access_key_id, secret_access_key, session_token }| {
         S3Access { endpoint, region, access_key_id, secret_access_key, session_token }
     });
-    Ok(RepositoryConfig { location, password, s3, relay })
+    let passwords = rotated.into_iter().map(|one| (one.directory, one.password)).collect();
+    let rotated = RotatedRepositories { passwords, current_directory };
+    Ok(RepositoryConfig { location, password, s3, relay, rotated })
 }
 
 /// A placeholder for tasks that do not use a repository.
-pub(super) const fn no_repository() -> RepositoryConfig {
-    RepositoryConfig { location: String::new(), password: String::new(), s3: None, relay: None }
+pub(super) fn no_repository() -> RepositoryConfig {
+    RepositoryConfig::default()
 }
 
 pub(super) async fn start(

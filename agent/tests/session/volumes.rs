@@ -83,8 +83,11 @@ impl VolumeTaskFixture {
         let first = within("the first message", stream.said.message()).await.unwrap().unwrap();
         assert_eq!(first.stream_id, "7");
         let location = self.folder.path().join("repository").to_str().unwrap().to_owned();
-        let repository =
-            v1::VolumeRepository { location, password: repository::PASSWORD.to_owned(), s3: None };
+        let repository = v1::VolumeRepository {
+            location,
+            password: repository::PASSWORD.to_owned(),
+            ..Default::default()
+        };
         let task = v1::VolumeTask { repository: Some(repository), task: Some(task), ..Default::default() };
         stream
             .orders

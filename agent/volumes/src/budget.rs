@@ -25,10 +25,10 @@ pub(crate) fn prune_options(space: Space) -> RusticResult<PruneOptions> {
     Ok(options.max_repack(repack).max_unused(LimitOption::Percentage(10)))
 }
 
-/// Deletes backups that the retention rules would keep, until the repository is small enough, and returns them.
+/// Deletes backups that the retention rules would keep, until the repositories are small enough, and returns them.
 pub(crate) fn enforce(
     cluster: &ClusterBackend,
-    repository: &Repository,
+    repositories: &[Repository],
     policy: &RetentionPolicy,
 ) -> RusticResult<Vec<Backup>> {
     let (mut before, mut deleted) = (u64::MAX, Vec::new());
@@ -39,15 +39,21 @@ pub(crate) fn enforce(
         }
         let options = prune_options(space)?;
         // Planning succeeds only if every snapshot is complete.
-        let plan = repository.prune_plan(&options)?;
-        let needed = Space { used: plan.stats.size_sum().used, ..space };
-        let all = snapshots::all(repository)?;
+        let plans: Vec<_> =
+            repositories.iter().map(|one| one.prune_plan(&options)).collect::<RusticResult<_>>()?;
+        let needed = Space { used: plans.iter().map(|plan| plan.stats.size_sum().used).sum(), ..space };
+        let stored: Vec<_> = repositories.iter().map(snapshots::all).collect::<RusticResult<_>>()?;
+        let all = stored.concat();
         let surplus = surplus(&all, policy, needed)?;
         if surplus.is_empty() {
-            repository.prune(&options, plan)?;
+            for (repository, plan) in repositories.iter().zip(plans) {
+                repository.prune(&options, plan)?;
+            }
             before = space.used;
         } else {
-            repository.delete_snapshots(&surplus)?;
+            for (repository, own) in repositories.iter().zip(&stored) {
+                repository.delete_snapshots(&snapshots::among(own, &surplus))?;
+            }
             deleted
                 .extend(all.iter().filter(|one| surplus.contains(&one.id)).filter_map(snapshots::describe));
         }

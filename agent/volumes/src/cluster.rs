@@ -16,9 +16,13 @@ use skein_volumes_protocol::relay::{CHUNK_BYTES, FileRequest, FileResponse, Rela
 
 use crate::bucket::{concatenate, key, listed_file};
 
-pub(crate) struct ClusterBackend(pub(crate) RelayAccess);
+pub(crate) struct ClusterBackend {
+    pub(crate) relay: RelayAccess,
+    /// The directory of one cluster key's repository; empty for the first key.
+    pub(crate) directory: String,
+}
 
-/// The size of the repository, and the size that all holders allow.
+/// The size of the repositories of all keys, and the size that all holders allow.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Space {
     pub(crate) used: u64,
@@ -31,9 +35,13 @@ impl ClusterBackend {
         Ok(Space { used: listing.files.values().sum(), limit: listing.limit_bytes })
     }
 
+    fn path(&self, within: &str) -> String {
+        if self.directory.is_empty() { within.to_owned() } else { format!("{}/{within}", self.directory) }
+    }
+
     fn ask(&self, request: &FileRequest, data: &[u8]) -> io::Result<(FileResponse, Vec<u8>)> {
-        let mut agent = UnixStream::connect_addr(&SocketAddr::from_abstract_name(&self.0.socket)?)?;
-        agent.write_all(&[&self.0.token[..], &serde_json::to_vec(request)?, b"\n", data].concat())?;
+        let mut agent = UnixStream::connect_addr(&SocketAddr::from_abstract_name(&self.relay.socket)?)?;
+        agent.write_all(&[&self.relay.token[..], &serde_json::to_vec(request)?, b"\n", data].concat())?;
         let (mut agent, mut line) = (BufReader::new(agent), String::new());
         agent.read_line(&mut line)?;
         let response: FileResponse = serde_json::from_str(&line)?;
@@ -53,7 +61,7 @@ impl ClusterBackend {
         let mut all = Vec::new();
         loop {
             let (offset, length) = (u64::from(start) + all.len() as u64, CHUNK_BYTES.min(limit - all.len()));
-            let request = FileRequest::Read { path: path.to_owned(), offset, length };
+            let request = FileRequest::Read { path: self.path(path), offset, length };
             let (_, data) = self.ask(&request, &[]).map_err(failed)?;
             all.extend_from_slice(&data);
             if data.len() < length || all.len() >= limit {
@@ -74,8 +82,10 @@ impl ReadBackend for ClusterBackend {
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
         let (listing, _) =
-            self.ask(&FileRequest::List { path: kind.dirname().to_owned() }, &[]).map_err(failed)?;
-        Ok(listing.files.iter().filter_map(|(path, size)| listed_file(kind, path, *size)).collect())
+            self.ask(&FileRequest::List { path: self.path(kind.dirname()) }, &[]).map_err(failed)?;
+        let prefix = self.path("");
+        let files = listing.files.iter();
+        Ok(files.filter_map(|(path, size)| listed_file(kind, path.strip_prefix(&prefix)?, *size)).collect())
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
@@ -107,7 +117,7 @@ impl WriteBackend for ClusterBackend {
     fn write_bytes(&self, kind: FileType, id: &Id, _cacheable: bool, bytes: BytesList) -> RusticResult<()> {
         let (body, mut offset) = (concatenate(bytes), 0);
         for chunk in body.chunks(CHUNK_BYTES) {
-            let (path, length, size) = (key(kind, id), chunk.len(), body.len() as u64);
+            let (path, length, size) = (self.path(&key(kind, id)), chunk.len(), body.len() as u64);
             self.ask(&FileRequest::Write { path, offset, length, size }, chunk).map_err(failed)?;
             offset += length as u64;
         }
@@ -115,6 +125,6 @@ impl WriteBackend for ClusterBackend {
     }
 
     fn remove(&self, kind: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
-        self.ask(&FileRequest::Remove { path: key(kind, id) }, &[]).map(drop).map_err(failed)
+        self.ask(&FileRequest::Remove { path: self.path(&key(kind, id)) }, &[]).map(drop).map_err(failed)
     }
 }

@@ -113,8 +113,11 @@ fn use_repository(RepositoryTask { repository, work }: RepositoryTask) -> Result
             restore::run(&access, &agent, &backup, &volumes, &options).map(only)
         }
         RepositoryOperation::List { service, slot } => {
-            let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
-            snapshots::list(&repository, service.as_deref(), slot).map_err(|error| access.explain(&error))
+            let mut all = Vec::new();
+            for found in access.all_existing() {
+                all.extend(snapshots::all(&found?.1).map_err(|error| access.explain(&error))?);
+            }
+            Ok(snapshots::list(&all, service.as_deref(), slot))
         }
         RepositoryOperation::Prune { service, keep, scope, protected } => {
             prune::prune(&access, &RetentionPolicy { service, keep, scope, protected, ignores_losses: false })

@@ -4,8 +4,9 @@
 //! that are in progress keep working, and do not need a lock. See `budget` for the repository in the cluster.
 
 use rustic_core::{
-    PruneOptions, RusticResult,
+    PruneOptions, RusticError, RusticResult,
     jiff::{Span, Zoned},
+    repofile::{SnapshotFile, SnapshotId},
 };
 use skein_volumes_protocol::{Backup, BackupScope};
 
@@ -27,18 +28,27 @@ const PLAN_ATTEMPTS: u32 = 5;
 /// Applies the retention policy, and returns the service's remaining backups. In the cluster, it returns those that
 /// the budget has deleted instead.
 pub(crate) fn prune(access: &RepositoryOpener, policy: &RetentionPolicy) -> Result<Vec<Backup>, String> {
-    let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
+    let explain = |error: Box<RusticError>| access.explain(&error);
+    let repositories: Vec<_> = access.all_existing().collect::<Result<_, _>>()?;
+    if repositories.is_empty() {
+        return Ok(Vec::new());
+    }
     let _turn = access.lock()?;
-    let damage = delete_expired(access, &repository, policy).map_err(|error| access.explain(&error))?;
-    if !damage.is_empty() {
-        return Err(format!("no space was freed because {}", verify::report(&access.location, &damage)));
+    // The backups of an old key expire only in favor of those that have just been found complete.
+    let mut kept = Vec::new();
+    for (access, repository) in &repositories {
+        let damage = delete_expired(access, repository, policy, &kept).map_err(explain)?;
+        if !damage.is_empty() {
+            return Err(format!("no space was freed because {}", verify::report(&access.location, &damage)));
+        }
+        kept.extend(snapshots::all(repository).map_err(explain)?);
     }
     if let Some(cluster) = access.cluster() {
-        return budget::enforce(cluster, &repository, policy).map_err(|error| access.explain(&error));
+        let repositories: Vec<_> = repositories.into_iter().map(|(_, repository)| repository).collect();
+        return budget::enforce(cluster, &repositories, policy).map_err(explain);
     }
     access.remove_abandoned();
-    let mut left =
-        snapshots::list(&repository, Some(&policy.service), None).map_err(|error| access.explain(&error))?;
+    let mut left = snapshots::list(&kept, Some(&policy.service), None);
     left.retain(|backup| policy.scope.contains(backup));
     Ok(left)
 }
@@ -48,21 +58,20 @@ pub(crate) fn forget(
     service: &str,
     scope: BackupScope,
 ) -> Result<Vec<Backup>, String> {
-    let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
     let is_own = |backup: Backup| backup.replica.service == service && scope.contains(&backup);
-    let deleted = snapshots::all(&repository).and_then(|all| {
-        let own = all.iter().filter(|one| snapshots::describe(one).is_some_and(is_own));
-        repository.delete_snapshots(&own.map(|one| one.id).collect::<Vec<_>>())
-    });
-    deleted.map_err(|error| access.explain(&error))?;
+    delete_selected(access, |all| {
+        all.iter().filter(|one| snapshots::describe(one).is_some_and(is_own)).map(|one| one.id).collect()
+    })?;
     prune(access, &RetentionPolicy { scope, ..RetentionPolicy::default() })
 }
 
-/// Returns the damaged snapshots that remain. While there are any, it is unknown which data is unused.
+/// Returns the damaged snapshots that remain. While there are any, it is unknown which data is unused. The retention
+/// rules also count the `complete` snapshots of other repositories.
 fn delete_expired(
     access: &RepositoryOpener,
     repository: &Repository,
     policy: &RetentionPolicy,
+    complete: &[SnapshotFile],
 ) -> RusticResult<Damage> {
     let mut options = match access.cluster() {
         Some(cluster) => budget::prune_options(cluster.space()?)?,
@@ -71,7 +80,8 @@ fn delete_expired(
     let mut attempts = 1..PLAN_ATTEMPTS;
     loop {
         let all = snapshots::all(repository)?;
-        options.ignore_snaps = policy.expired(&all, |_| false, &Zoned::now())?;
+        let judged = [&all[..], complete].concat();
+        options.ignore_snaps = snapshots::among(&all, &policy.expired(&judged, |_| false, &Zoned::now())?);
         let error = match repository.prune_plan(&options) {
             // Planning succeeds only if every remaining snapshot is complete.
             Ok(plan) => {
@@ -84,7 +94,8 @@ fn delete_expired(
             return Err(error);
         }
         let mut damage = verify::incomplete(&index::for_reading(access, repository)?, &all)?;
-        let expired = policy.expired(&all, |id| damage.contains_key(id), &Zoned::now())?;
+        let expired = policy.expired(&judged, |id| damage.contains_key(id), &Zoned::now())?;
+        let expired = snapshots::among(&all, &expired);
         repository.delete_snapshots(&expired)?;
         damage.retain(|id, _| !expired.contains(id));
         if !damage.is_empty() {
@@ -95,10 +106,17 @@ fn delete_expired(
 
 /// Deletes the content of a finished copy, and any left over from earlier copies.
 pub(crate) fn delete_copy(access: &RepositoryOpener, id: &str) -> Result<(), String> {
-    let Some(repository) = access.existing()? else { return Ok(()) };
-    let deleted = || -> RusticResult<()> {
-        let ended = ended_copies(&snapshots::all(&repository)?, Some(id), &Zoned::now());
-        if ended.is_empty() { Ok(()) } else { repository.delete_snapshots(&ended) }
-    };
-    deleted().map_err(|error| access.explain(&error))
+    delete_selected(access, |all| ended_copies(all, Some(id), &Zoned::now()))
+}
+
+fn delete_selected(
+    access: &RepositoryOpener,
+    select: impl Fn(&[SnapshotFile]) -> Vec<SnapshotId>,
+) -> Result<(), String> {
+    for found in access.all_existing() {
+        let (_, repository) = found?;
+        let deleted = snapshots::all(&repository).and_then(|all| repository.delete_snapshots(&select(&all)));
+        deleted.map_err(|error| access.explain(&error))?;
+    }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Opens a repository, creating it for the first backup.
+//! Opens a repository, creating it for the first backup. In the cluster, each cluster key has its own.
 //!
 //! Invariant: nodes that create a repository concurrently use the same master key; see `key_agreement`. With two keys,
 //! each node could read only its own backups.
@@ -44,7 +44,7 @@ pub(crate) fn retry_if_deleted<T>(mut read: impl FnMut() -> RusticResult<T>) -> 
     read()
 }
 
-/// A repository that may not exist yet.
+/// The repository that receives new backups. It may not exist yet.
 #[derive(Clone)]
 pub(crate) struct RepositoryOpener {
     pub(crate) location: String,
@@ -53,6 +53,8 @@ pub(crate) struct RepositoryOpener {
     password: String,
     place: RepositoryStorage,
     pub(crate) files: Arc<dyn WriteBackend>,
+    /// The directories and passwords of the location's other repositories, latest first.
+    others: Vec<(String, String)>,
 }
 
 /// Where a repository is stored.
@@ -83,9 +85,14 @@ impl RepositoryStorage {
 
 impl RepositoryOpener {
     pub(crate) fn new(location: Location) -> Result<Self, String> {
-        let Location { location, password, s3, relay } = location;
+        let Location { location, password, s3, relay, rotated } = location;
+        let mut others = rotated.passwords;
+        others.push((String::new(), password));
+        let current = others.iter().position(|(directory, _)| *directory == rotated.current_directory);
+        let (directory, password) =
+            others.remove(current.ok_or_else(|| format!("repository {location}: a password is required"))?);
         let place = match relay {
-            Some(relay) => RepositoryStorage::Cluster(Arc::new(ClusterBackend(relay))),
+            Some(relay) => RepositoryStorage::Cluster(Arc::new(ClusterBackend { relay, directory })),
             None => RepositoryStorage::new(&location, s3)?,
         };
         let problems = BackupErrors::default();
@@ -97,7 +104,34 @@ impl RepositoryOpener {
             location,
             problems,
             place,
+            others,
         })
+    }
+
+    /// Opens the location's repositories that may have backups, one at a time, starting with this one.
+    pub(crate) fn all_existing(&self) -> impl Iterator<Item = Result<(Self, Repository), String>> {
+        let own = self.existing().transpose().map(|found| found.map(|found| (self.clone(), found)));
+        let others = self.others.iter().filter_map(|(directory, password)| self.other(directory, password));
+        own.into_iter().chain(others.filter_map(|other| {
+            let found = other.find_unless_empty().map_err(|error| other.explain(&error)).transpose()?;
+            Some(found.map(|found| (other, found)))
+        }))
+    }
+
+    fn other(&self, directory: &str, password: &str) -> Option<Self> {
+        let backend =
+            ClusterBackend { relay: self.cluster()?.relay.clone(), directory: directory.to_owned() };
+        let place = RepositoryStorage::Cluster(Arc::new(backend));
+        let files = Arc::new(ErrorRecordingBackend { files: place.files(), problems: self.problems.clone() });
+        Some(Self { password: password.to_owned(), place, files, others: Vec::new(), ..self.clone() })
+    }
+
+    /// Saves the cost of deriving a key once all backups of an old cluster key have expired.
+    fn find_unless_empty(&self) -> RusticResult<Option<Repository>> {
+        if self.files.list(FileType::Snapshot)?.is_empty() && self.files.list(FileType::Pack)?.is_empty() {
+            return Ok(None);
+        }
+        self.find()
     }
 
     /// Formats an error. If rustic continued after an earlier error, that one is reported as the cause.

@@ -82,16 +82,16 @@ pub(crate) fn run(
 }
 
 fn find(access: &RepositoryOpener, backup: &str) -> Result<(Indexed, SnapshotFile), String> {
-    let missing = || {
-        let location = &access.location;
-        format!("repository {location} has no backup {backup}: list its backups with `skein volume backups`")
-    };
-    let repository = access.existing()?.ok_or_else(missing)?;
-    let snapshots = snapshots::all(&repository).map_err(|error| access.explain(&error))?;
-    let is_it = |snapshot: &SnapshotFile| snapshot.id.to_hex().as_str() == backup;
-    let snapshot = snapshots.into_iter().find(is_it).ok_or_else(missing)?;
-    let repository = index::for_reading(access, &repository).map_err(|error| access.explain(&error))?;
-    Ok((repository, snapshot))
+    for found in access.all_existing() {
+        let (access, repository) = found?;
+        let snapshots = snapshots::all(&repository).map_err(|error| access.explain(&error))?;
+        if let Some(snapshot) = snapshots.into_iter().find(|one| one.id.to_hex().as_str() == backup) {
+            let indexed = index::for_reading(&access, &repository).map_err(|error| access.explain(&error))?;
+            return Ok((indexed, snapshot));
+        }
+    }
+    let location = &access.location;
+    Err(format!("repository {location} has no backup {backup}: list its backups with `skein volume backups`"))
 }
 
 impl OpenBackup<'_> {

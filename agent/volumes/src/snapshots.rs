@@ -11,7 +11,11 @@ use std::{
     time::Duration,
 };
 
-use rustic_core::{RusticResult, StringList, jiff::Timestamp, repofile::SnapshotFile};
+use rustic_core::{
+    RusticResult, StringList,
+    jiff::Timestamp,
+    repofile::{SnapshotFile, SnapshotId},
+};
 use skein_volumes_protocol::{Backup, Replica};
 
 use crate::repository::{Repository, retry_if_deleted};
@@ -106,6 +110,11 @@ pub(crate) fn all(repository: &Repository) -> RusticResult<Vec<SnapshotFile>> {
     retry_if_deleted(|| repository.get_all_snapshots())
 }
 
+/// The `ids` that belong to these snapshots.
+pub(crate) fn among(snapshots: &[SnapshotFile], ids: &[SnapshotId]) -> Vec<SnapshotId> {
+    snapshots.iter().map(|one| one.id).filter(|id| ids.contains(id)).collect()
+}
+
 /// When this node started its latest snapshot of these paths, with which rustic compares a new one.
 pub(crate) fn latest_start(
     repository: &Repository,
@@ -119,16 +128,12 @@ pub(crate) fn latest_start(
 }
 
 /// Returns the backups, most recent first.
-pub(crate) fn list(
-    repository: &Repository,
-    service: Option<&str>,
-    slot: Option<u32>,
-) -> RusticResult<Vec<Backup>> {
-    let mut backups: Vec<_> = all(repository)?.iter().filter_map(describe).collect();
+pub(crate) fn list(snapshots: &[SnapshotFile], service: Option<&str>, slot: Option<u32>) -> Vec<Backup> {
+    let mut backups: Vec<_> = snapshots.iter().filter_map(describe).collect();
     backups.retain(|Backup { replica, .. }| {
         service.is_none_or(|service| replica.service == service)
             && slot.is_none_or(|slot| replica.slot == slot)
     });
     backups.sort_unstable_by_key(|backup| std::cmp::Reverse(backup.created_at));
-    Ok(backups)
+    backups
 }

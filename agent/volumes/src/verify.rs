@@ -8,7 +8,7 @@ use std::{
 };
 
 use rustic_core::{
-    BlobId, DataId, LsOptions, RusticResult,
+    BlobId, DataId, LsOptions, RusticError, RusticResult,
     repofile::{BlobType, SnapshotFile, SnapshotId},
 };
 use skein_volumes_protocol::{Backup, BackupScope};
@@ -35,35 +35,44 @@ pub(crate) fn verify(
     scope: &BackupScope,
     sample_bytes: u64,
 ) -> Result<Vec<Backup>, String> {
-    let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
-    let (sampled, damage) =
-        examine(access, &repository, scope, sample_bytes).map_err(|error| access.explain(&error))?;
-    if damage.is_empty() { Ok(sampled) } else { Err(report(&access.location, &damage)) }
+    let explain = |error: Box<RusticError>| access.explain(&error);
+    let repositories: Vec<_> = access.all_existing().collect::<Result<_, _>>()?;
+    // Read the snapshots before the index, which then covers all of them.
+    let stored = repositories.iter().map(|(_, repository)| snapshots::all(repository));
+    let stored: Vec<_> = stored.collect::<RusticResult<_>>().map_err(explain)?;
+    let series = retention::series(&stored.concat(), scope);
+    let latest: Vec<_> = series.iter().filter_map(|snapshots| snapshots.first()).cloned().collect();
+    let mut damage = Damage::new();
+    for ((access, repository), own) in repositories.iter().zip(&stored) {
+        let own = retention::series(own, scope).concat();
+        damage.extend(examine(access, repository, &own, &latest, sample_bytes).map_err(explain)?);
+    }
+    if damage.is_empty() {
+        Ok(snapshots::list(&latest, None, None))
+    } else {
+        Err(report(&access.location, &damage))
+    }
 }
 
 fn examine(
     access: &RepositoryOpener,
     repository: &Repository,
-    scope: &BackupScope,
+    own: &[SnapshotFile],
+    sampled: &[SnapshotFile],
     sample_bytes: u64,
-) -> RusticResult<(Vec<Backup>, Damage)> {
-    // Read the snapshots before the index, which then covers all of them.
-    let series = retention::series(&snapshots::all(repository)?, scope);
+) -> RusticResult<Damage> {
     let indexed = index::for_reading(access, repository)?;
-    let mut damage = incomplete(&indexed, series.iter().flatten())?;
-    let mut sampled = Vec::new();
-    for latest in series.iter().filter_map(|snapshots| snapshots.first()) {
+    let mut damage = incomplete(&indexed, own)?;
+    for latest in sampled.iter().filter(|latest| own.iter().any(|one| one.id == latest.id)) {
         if !damage.contains_key(&latest.id)
             && let Some(reason) = read_sample(access, &indexed, latest, sample_bytes)?
         {
             damage.insert(latest.id, reason);
         }
-        sampled.extend(snapshots::describe(latest));
     }
     let remaining: HashSet<SnapshotId> = repository.list()?.collect();
     damage.retain(|id, _| remaining.contains(id));
-    sampled.sort_unstable_by_key(|backup| std::cmp::Reverse(backup.created_at));
-    Ok((sampled, damage))
+    Ok(damage)
 }
 
 /// Finds the snapshots that lack data.

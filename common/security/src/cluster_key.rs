@@ -15,7 +15,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
-use skein_common::access::Digest;
+use skein_common::{access::Digest, cluster::VolumeBackupConfig};
 
 use crate::{
     authority,
@@ -206,11 +206,24 @@ impl ClusterKey {
         derive(former.map_or(&self.secret, |(_, secret)| secret), purpose, salt)
     }
 
-    /// The password of the backup repository in the cluster. It derives from the first key, so it survives rotations.
+    /// The directory and the password of each backup repository in the cluster, latest first. Every key has its own,
+    /// because a new password would not replace restic's master key. The directory of the first key is empty.
     #[must_use]
-    pub fn volume_backup_password(&self) -> String {
-        let first = self.former_secrets.last().map_or(&self.secret, |(_, secret)| secret);
-        STANDARD.encode(derive(first, "volume backup password", &[]))
+    pub fn volume_repositories(&self) -> Vec<(String, String)> {
+        // The last secret is left without a pin.
+        let pins = std::iter::once(self.pin()).chain(self.former_pins()).take(self.former_secrets.len());
+        let directories = pins.map(|pin| format!("{}{}", VolumeBackupConfig::KEY_DIRECTORY, pin.short()));
+        let passwords =
+            self.secrets().map(|secret| STANDARD.encode(derive(secret, "volume backup password", &[])));
+        directories.chain([String::new()]).zip(passwords).collect()
+    }
+
+    /// The password of the repository in this directory, or else of the latest one. Any directory that is not named
+    /// after a key counts as the first key's.
+    #[must_use]
+    pub fn volume_backup_password(&self, repository: Option<&Path>) -> String {
+        let is_meant = |name: &str| name.is_empty() || repository.is_none_or(|path| path.ends_with(name));
+        self.volume_repositories().into_iter().find(|(name, _)| is_meant(name)).unwrap_or_default().1
     }
 
     /// The private key of the certificate authority.
@@ -300,12 +313,24 @@ mod tests {
     use crate::TokenPurpose;
 
     #[test]
-    fn volume_backup_password_survives_rotations() {
-        let first = ClusterKey::generate();
-        let last = (0..=GENERATIONS).fold(first.clone(), |key, _| key.successor());
-        let password = ClusterKey::parse(&last.to_text()).unwrap().volume_backup_password();
-        assert_eq!(password, first.volume_backup_password());
-        assert_ne!(password, ClusterKey::generate().volume_backup_password());
+    fn each_rotation_adds_a_volume_repository_and_keeps_the_earlier_ones() {
+        let mut key = ClusterKey::generate();
+        let stored_by_releases = STANDARD.encode(key.derive("volume backup password", &[]));
+        assert_eq!(key.volume_repositories(), [(String::new(), stored_by_releases)]);
+        for _ in 0..=GENERATIONS {
+            let earlier = key.volume_repositories();
+            key = ClusterKey::parse(&key.successor().to_text()).unwrap();
+            let mut all = key.volume_repositories();
+            let (directory, password) = all.remove(0);
+            assert_eq!(all, earlier);
+            assert!(earlier.iter().all(|old| old.0 != directory && old.1 != password));
+            for (name, expected) in earlier.iter().chain([&(directory.clone(), password.clone())]) {
+                assert_eq!(key.volume_backup_password(Some(&Path::new("/backups").join(name))), *expected);
+            }
+            assert_eq!(key.volume_backup_password(None), password);
+            let path = format!("{directory}/config");
+            assert_eq!(VolumeBackupConfig::split_path(&path), (directory.as_str(), "config"));
+        }
     }
 
     #[test]

@@ -44,6 +44,18 @@ impl VolumeBackupConfig {
     pub const OFF: &str = BackupPolicy::OFF;
     /// The location of the repository that the cluster's own nodes store.
     pub const IN_CLUSTER: &str = "cluster";
+    /// In that location, each cluster key after the first has a repository in a directory with this prefix.
+    pub const KEY_DIRECTORY: &str = "key-";
+
+    /// Splits a path in that location into the directory of a key, which is empty for the first key, and the path
+    /// within its repository.
+    #[must_use]
+    pub fn split_path(path: &str) -> (&str, &str) {
+        let is_id = |id: &str| id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        path.split_once('/')
+            .filter(|(directory, _)| directory.strip_prefix(Self::KEY_DIRECTORY).is_some_and(is_id))
+            .unwrap_or(("", path))
+    }
 
     /// Whether the owner has turned the cluster's schedule off.
     #[must_use]

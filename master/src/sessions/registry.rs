@@ -31,6 +31,8 @@ pub struct Mailbox {
     pub session: SessionId,
     pub node: NodeId,
     pub incarnation: u64,
+    /// See `Hello.supports_rotated_backups`.
+    pub supports_rotated_backups: bool,
     inbox: Mutex<Inbox>,
     wake: Notify,
 }
@@ -52,7 +54,8 @@ pub struct Inbox {
 impl Mailbox {
     #[must_use]
     pub fn new(session: SessionId, node: NodeId, incarnation: u64) -> Self {
-        Self { session, node, incarnation, inbox: Mutex::default(), wake: Notify::new() }
+        let (inbox, wake) = (Mutex::default(), Notify::new());
+        Self { session, node, incarnation, supports_rotated_backups: false, inbox, wake }
     }
 
     fn put(&self, write: impl FnOnce(&mut Inbox)) {

@@ -141,7 +141,9 @@ impl<'a> Session<'a> {
         process: AgentProcess,
     ) -> Result<Self, SessionError> {
         let session = SessionId::from_random(rand::random());
-        let mailbox = Arc::new(Mailbox::new(session, hello.node_id, hello.incarnation));
+        let mut mailbox = Mailbox::new(session, hello.node_id, hello.incarnation);
+        mailbox.supports_rotated_backups = hello.supports_rotated_backups;
+        let mailbox = Arc::new(mailbox);
         context.dispatch.registry.enter(mailbox.clone())?;
         let agents = context.store.snapshot().node_count().max(context.dispatch.registry.len());
         Ok(Self {

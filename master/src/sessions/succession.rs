@@ -69,6 +69,7 @@ mod tests {
         let gone = NodeId::from_random(98);
         let hello = Hello {
             takes_token: false,
+            supports_rotated_backups: true,
             protocols: skein_proto::ProtocolRange::OURS,
             cluster_id: None,
             node_id: new,

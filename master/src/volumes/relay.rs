@@ -186,6 +186,10 @@ impl Relay {
         Response { id: request.id, ..done.unwrap_or_else(|error| Response { error, ..Response::default() }) }
     }
 
+    pub(super) fn write_targets(&self) -> Vec<NodeId> {
+        if self.access == Access::Read { Vec::new() } else { self.nodes() }
+    }
+
     fn nodes(&self) -> Vec<NodeId> {
         self.nodes.lock().clone()
     }

@@ -4,8 +4,9 @@
 //! Invariant: the masters send passwords only to agents and never log them.
 
 use skein_common::cluster::VolumeBackupConfig;
-use skein_master_state::ClusterState;
+use skein_master_state::{ClusterState, FeatureLevel};
 use skein_proto::v1;
+use skein_security::ClusterKey;
 
 use super::VolumeError;
 use crate::security::Security;
@@ -17,13 +18,24 @@ use crate::security::Security;
 pub fn repository(state: &ClusterState, security: &Security) -> Result<v1::VolumeRepository, VolumeError> {
     let config = &state.settings().config.volume_backups;
     let location = config.location.clone().ok_or(VolumeError::NoRepository)?;
-    let key = security.cluster_key().ok_or(VolumeError::NoClusterKey)?;
+    let key = security.key_of(state.access()).ok_or(VolumeError::NoClusterKey)?;
     if config.is_in_cluster() {
-        return Ok(v1::VolumeRepository { location, password: key.volume_backup_password(), s3: None });
+        return Ok(in_cluster(location, &key, state.level()));
     }
     let password = secret(state, security, config.password_secret(), "the backup password")?;
     let s3 = location.starts_with("s3://").then(|| s3(state, security, config)).transpose()?;
-    Ok(v1::VolumeRepository { location, password, s3 })
+    Ok(v1::VolumeRepository { location, password, s3, ..Default::default() })
+}
+
+fn in_cluster(location: String, key: &ClusterKey, level: FeatureLevel) -> v1::VolumeRepository {
+    let all = key.volume_repositories().into_iter();
+    let mut rotated: Vec<_> =
+        all.map(|(directory, password)| v1::RotatedRepository { directory, password }).collect();
+    let password = rotated.pop().unwrap_or_default().password;
+    // A leader of version 0.7 would not copy that directory to a new holder.
+    let current = rotated.first().filter(|_| level >= FeatureLevel::EIGHTH);
+    let current_directory = current.map(|one| one.directory.clone()).unwrap_or_default();
+    v1::VolumeRepository { location, password, s3: None, rotated, current_directory }
 }
 
 fn s3(
@@ -60,4 +72,20 @@ fn secret(
     let text = text.map(|text| text.trim_end_matches(['\n', '\r']).to_owned());
     let missing = || VolumeError::NoSecret { name: name.to_owned(), what };
     text.filter(|text| !text.is_empty()).ok_or_else(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_backups_use_the_repository_of_the_latest_key() {
+        let first = ClusterKey::generate();
+        let third = first.successor().successor();
+        let [before, after] =
+            [&first, &third].map(|key| in_cluster(String::new(), key, FeatureLevel::EIGHTH));
+        assert!(before.rotated.is_empty() && before.current_directory.is_empty());
+        assert_eq!((after.password, after.rotated.len()), (before.password, 2));
+        assert!(after.current_directory.ends_with(&third.pin().short()));
+    }
 }

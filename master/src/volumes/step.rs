@@ -12,7 +12,7 @@ use skein_proto::{
     v1::{self, back_up_volumes::Consistency, volume_task::Task},
 };
 
-use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, repository::repository};
+use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, relay::Relay, repository::repository};
 
 /// How much of each replica's latest backup a verification reads back.
 const SAMPLE_BYTES: u64 = 64 << 20;
@@ -45,6 +45,17 @@ impl LeaderVolumes {
         let homes = [super::locations::home_volumes(state, node), host_paths].concat();
         let is_relayed = !is_local && state.settings().config.volume_backups.is_in_cluster();
         let relay = if is_relayed { Some(self.relay_for(&task).await?) } else { None };
+        if repository.as_ref().is_some_and(|one| !one.current_directory.is_empty()) {
+            // Such an agent would save with the old key, and take an old backup for the latest.
+            let is_outdated =
+                |id: &NodeId| self.streams.sessions.of(*id).is_some_and(|one| !one.supports_rotated_backups);
+            if let Some(id) = relay.iter().flat_map(Relay::write_targets).chain([node]).find(is_outdated) {
+                return Err(VolumeError::Rejected(format!(
+                    "the agent of {} cannot use the backups of a rotated cluster key: upgrade it",
+                    state.node_name(id)
+                )));
+            }
+        }
         self.streams
             .run(
                 node,

@@ -45,6 +45,7 @@ pub fn hello(number: u64) -> Hello {
         network: None,
         neighbours: Vec::new(),
         takes_token: false,
+        supports_rotated_backups: true,
     }
 }
 

@@ -325,7 +325,7 @@ async fn replica_is_backed_up_and_restored_on_another_node() {
     let expected = v1::VolumeRepository {
         location: "/backup".to_owned(),
         password: "correct horse".to_owned(),
-        s3: None,
+        ..Default::default()
     };
     assert_eq!((node, task.repository), (home.clone(), Some(expected)));
     let listed = volumes.list_volumes(v1::ListVolumesRequest::default()).await.unwrap().into_inner();

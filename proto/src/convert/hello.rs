@@ -26,11 +26,13 @@ pub struct Hello {
     pub neighbours: Vec<(ClusterId, NodeId)>,
     /// The agent has no key of its own, and can join with the token of a Welcome.
     pub takes_token: bool,
+    /// The agent knows that each cluster key has its own backup repository.
+    pub supports_rotated_backups: bool,
 }
 
 mirror_checked! {
     Hello <=> v1::Hello {
-        node_id, incarnation, term, instances, network, takes_token,
+        node_id, incarnation, term, instances, network, takes_token, supports_rotated_backups,
     }
     to_wire(hello) {
         protocol: AGENT_PROTOCOL,

@@ -49,7 +49,7 @@ pub struct RepositoryTask {
 }
 
 /// A repository in restic's format. It does not implement `Debug`, because it contains a password.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RepositoryConfig {
     /// `cluster`, an absolute directory path, or `s3://BUCKET/PREFIX`.
     pub location: String,
@@ -60,6 +60,18 @@ pub struct RepositoryConfig {
     /// Only for the repository in the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<relay::RelayAccess>,
+    /// Only for the repository in the cluster.
+    #[serde(default)]
+    pub rotated: RotatedRepositories,
+}
+
+/// The repositories of the cluster keys after the first, each in a directory of the first key's repository.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RotatedRepositories {
+    /// Each directory with its password, latest first.
+    pub passwords: Vec<(String, String)>,
+    /// The one that receives new backups; empty = the first key's repository does.
+    pub current_directory: String,
 }
 
 /// The endpoint and credentials of a bucket.

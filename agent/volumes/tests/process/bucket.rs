@@ -20,7 +20,6 @@ fn s3_repository_supports_backup_prune_and_restore() {
     fs::create_dir(site.path("buckets/shop")).unwrap();
     let endpoint = s3_server::start(&site.path("buckets"), "127.0.0.1");
     let repository = |secret: &str| RepositoryConfig {
-        relay: None,
         location: "s3://shop/volumes".to_owned(),
         password: "secret".to_owned(),
         s3: Some(S3Access {
@@ -30,6 +29,7 @@ fn s3_repository_supports_backup_prune_and_restore() {
             secret_access_key: secret.to_owned(),
             session_token: String::new(),
         }),
+        ..RepositoryConfig::default()
     };
     let run = |work| VolumesChildProcess::start(repository("secret"), work).finish().0;
     let first = run(site.back_up()).unwrap().remove(0);
@@ -77,7 +77,7 @@ fn in_bucket(endpoint: String) -> RepositoryConfig {
         location: "s3://repository".to_owned(),
         password: "secret".to_owned(),
         s3: Some(s3),
-        relay: None,
+        ..RepositoryConfig::default()
     }
 }
 

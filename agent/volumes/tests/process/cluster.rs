@@ -103,6 +103,11 @@ impl ClusterFixture {
         self.run(RepositoryOperation::List { service: None, slot: None })
     }
 
+    fn rotate_key(&mut self) {
+        self.config.rotated.passwords = vec![("key-0a".to_owned(), "new secret".to_owned())];
+        "key-0a".clone_into(&mut self.config.rotated.current_directory);
+    }
+
     fn mebibytes(&self) -> usize {
         self.holder.lock().files.values().map(Vec::len).sum::<usize>() / MIB
     }
@@ -125,6 +130,52 @@ fn the_budget_removes_the_oldest_backups_but_never_the_latest() {
             .run(RepositoryOperation::Forget { service: service.to_owned(), scope: BackupScope::default() });
         assert_eq!((cluster.verify(), cluster.mebibytes()), (all[..kept].to_vec(), kept));
     }
+}
+
+#[test]
+fn the_old_key_opens_no_later_backup_and_earlier_ones_stay_until_they_expire() {
+    let mut cluster = ClusterFixture::new();
+    let (old_key, earlier) = (cluster.config.clone(), cluster.save(2));
+    let saved = contents(&cluster.site.path("data"));
+    cluster.rotate_key();
+    assert_eq!(cluster.prune(2, 100 * MIB), earlier, "the new repository does not exist yet");
+    let all = cluster.save(1);
+    assert_eq!((&all[1..], cluster.verify()), (&earlier[..], all[..1].to_vec()));
+
+    let list = |config| {
+        VolumesChildProcess::start(config, RepositoryOperation::List { service: None, slot: None }).finish().0
+    };
+    assert_eq!(list(old_key).unwrap(), earlier);
+    let mut guessed = cluster.config.clone();
+    guessed.rotated.passwords[0].1 = guessed.password.clone();
+    assert!(list(guessed).unwrap_err().starts_with("wrong password"));
+
+    for (backup, expected) in [(&all[0], contents(&cluster.site.path("data"))), (&all[1], saved)] {
+        let (backup, options) = (backup.id.clone(), RestoreOptions::default());
+        let restored = cluster.site.path(&backup);
+        let volumes = vec![cluster.site.volume(&backup)];
+        cluster.run(RepositoryOperation::Restore { backup, volumes, options });
+        assert_eq!(contents(&restored), expected);
+    }
+    assert_eq!(cluster.prune(2, 100 * MIB), all[..2]);
+    assert_eq!((cluster.prune(2, 0), cluster.mebibytes()), (all[..1].to_vec(), 1));
+}
+
+#[test]
+fn backups_of_the_old_key_do_not_expire_in_favor_of_an_incomplete_one() {
+    let mut cluster = ClusterFixture::new();
+    cluster.save(1);
+    cluster.rotate_key();
+    let all = cluster.save(1);
+    cluster.holder.lock().files.retain(|path, bytes| !path.starts_with("key-0a/data") || bytes.len() < MIB);
+    let prune = RepositoryOperation::Prune {
+        service: replica().service,
+        keep: BackupRetentionRules { last: 1, ..Default::default() },
+        scope: BackupScope::default(),
+        protected: Vec::new(),
+    };
+    assert!(VolumesChildProcess::start(cluster.config.clone(), prune).finish().0.is_err());
+    assert_eq!(cluster.run(RepositoryOperation::List { service: None, slot: None }), all);
 }
 
 #[test]

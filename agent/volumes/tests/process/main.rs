@@ -169,8 +169,7 @@ fn in_directory(directory: &Path, password: &str) -> RepositoryConfig {
     RepositoryConfig {
         location: directory.to_str().unwrap().to_owned(),
         password: password.to_owned(),
-        s3: None,
-        relay: None,
+        ..RepositoryConfig::default()
     }
 }
 

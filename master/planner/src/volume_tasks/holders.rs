@@ -1,7 +1,7 @@
 //! Decides which nodes hold the repository in the cluster, which files they exchange, and what tasks see of them.
 //!
 //! Invariant: files are named after their content, so the union of two copies is a valid repository. Replication
-//! therefore only adds files, except on a former holder.
+//! therefore only adds files, except on a former holder. A copy contains one restic repository for each cluster key.
 //!
 //! See `replication` for when this happens, and `docs/design/cluster-repository.md` for the rationale.
 
@@ -98,11 +98,11 @@ pub fn union<'a>(copies: impl IntoIterator<Item = &'a Files>) -> Files {
 /// A holder has lost its copy, so the task would create another repository.
 pub fn view_for_writing(copies: &[Files]) -> Result<Files, String> {
     let mut all = union(copies);
-    let exists = all.contains_key(CONFIG);
+    let repositories = count_repositories(&all);
     all.retain(|path, size| {
-        path.starts_with(SNAPSHOTS) || copies.iter().all(|one| one.get(path) == Some(size))
+        within_repository(path).starts_with(SNAPSHOTS) || copies.iter().all(|one| one.get(path) == Some(size))
     });
-    if exists && !all.contains_key(CONFIG) {
+    if count_repositories(&all) < repositories {
         return Err(
             "a node has lost its copy of the backups: retry once skein volume tasks shows that they have \
                     been replicated"
@@ -118,7 +118,7 @@ pub fn view_for_writing(copies: &[Files]) -> Result<Files, String> {
 /// The backups are out of reach, or too few nodes can take them.
 pub fn plan(state: &ClusterState, mut copies: BTreeMap<NodeId, StoredCopy>) -> Result<Replication, String> {
     let mut record = state.settings().backup_holders.clone();
-    let complete = copies.iter().filter(|(_, copy)| copy.files.contains_key(CONFIG));
+    let complete = copies.iter().filter(|(_, copy)| count_repositories(&copy.files) > 0);
     let original = complete.max_by_key(|(id, copy)| (record.nodes.contains(*id), size(&copy.files)));
     if original.is_none_or(|(id, _)| !record.nodes.contains(id)) {
         if let Some(absent) = state.backup_holders().find(|node| !copies.contains_key(&node.id)) {
@@ -189,8 +189,24 @@ fn choose(state: &ClusterState, copies: &BTreeMap<NodeId, StoredCopy>, size: u64
 
 /// Whether the copy has data that is encrypted with another master key.
 fn is_foreign(copy: &Files, original: &Files) -> bool {
-    copy.keys().any(|path| !path.starts_with(KEYS))
-        && !copy.keys().any(|path| path != CONFIG && original.contains_key(path))
+    let is_shared = |path: &&String| within_repository(path) != CONFIG && original.contains_key(*path);
+    let shared = directories(copy.keys().filter(is_shared));
+    let with_data = directories(copy.keys().filter(|path| !within_repository(path).starts_with(KEYS)));
+    let known = directories(original.keys());
+    // A copy of the same history may have a repository that the original has yet to receive.
+    with_data.difference(&shared).any(|directory| shared.is_empty() || known.contains(directory))
+}
+
+fn directories<'a>(paths: impl Iterator<Item = &'a String>) -> BTreeSet<&'a str> {
+    paths.map(|path| VolumeBackupConfig::split_path(path).0).collect()
+}
+
+fn within_repository(path: &str) -> &str {
+    VolumeBackupConfig::split_path(path).1
+}
+
+fn count_repositories(files: &Files) -> usize {
+    files.keys().filter(|path| within_repository(path) == CONFIG).count()
 }
 
 fn size(files: &Files) -> u64 {
@@ -200,5 +216,7 @@ fn size(files: &Files) -> u64 {
 /// The files in the order in which they are copied. They are deleted in reverse.
 #[must_use]
 pub fn in_order(files: &Files) -> impl DoubleEndedIterator<Item = (&String, &u64)> {
-    COPY_ORDER.into_iter().flat_map(|part| files.iter().filter(move |(path, _)| path.starts_with(part)))
+    COPY_ORDER
+        .into_iter()
+        .flat_map(|part| files.iter().filter(move |(path, _)| within_repository(path).starts_with(part)))
 }

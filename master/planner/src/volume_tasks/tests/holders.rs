@@ -101,6 +101,19 @@ fn neither_an_empty_nor_a_foreign_copy_replaces_a_holder() {
 }
 
 #[test]
+fn the_repository_of_a_rotated_key_is_replicated_like_the_first() {
+    let mut leader = Leader::with_holders();
+    let both = format!("{FULL} key-a/config key-a/data/2 key-a/keys/2 key-a/snapshots/2");
+    assert!(view_for_writing(&[files(&both), files(FULL)]).is_err(), "a task would create it again");
+    let steps = leader.replicate(&[("n1", &both, 99), ("n2", FULL, 99)]).unwrap();
+    assert_eq!(steps, "n2+key-a/keys/2 n2+key-a/data/2 n2+key-a/snapshots/2 n2+key-a/config");
+    leader.0.pass(Duration::from_hours(1));
+    let other_master_key = format!("{FULL} key-a/config key-a/keys/3");
+    let error = leader.replicate(&[("n1", &both, 99), ("n3", &other_master_key, 99)]).unwrap_err();
+    assert!(error.starts_with("n3 has files of another repository"), "{error}");
+}
+
+#[test]
 fn removal_is_advised_only_for_a_holder_that_is_down() {
     let mut leader = Leader::with_holders();
     for (liveness, is_advised) in
