@@ -564,8 +564,8 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Returns the exit code of a command whose output has reached EOF.
     async fn exec_exit(&self, exec: &str) -> Result<i32, RuntimeError>;
 
-    /// Terminates a command, as far as the engine and the agent's permissions allow. It is not an error if the command
-    /// has already exited.
+    /// Terminates a command, as far as the agent's permissions allow, without leaving a killed child to the container's
+    /// first process. It is not an error if the command has already exited.
     async fn end_exec(&self, exec: &str) -> Result<(), RuntimeError>;
 }
 

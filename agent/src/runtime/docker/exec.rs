@@ -8,6 +8,7 @@
 //! reader mistakes it for a frame header and buffers up to 4 GiB before it continues.
 
 pub(super) mod probe_exec;
+mod termination;
 
 use std::{fs, io, time::Duration};
 
@@ -20,9 +21,10 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
+use rustix::process::Pid;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf},
+    task,
     time::{self, Instant},
 };
 
@@ -40,8 +42,6 @@ const MAX_HEAD: usize = 16 * 1024;
 const HEADER: usize = 8;
 /// The polling interval for the exit code, which the engine records shortly after the output closes.
 pub(super) const EXIT_POLL: Duration = Duration::from_millis(20);
-/// How long to wait after each signal: SIGHUP first, then SIGKILL.
-const GRACE: Duration = Duration::from_secs(2);
 
 pub(super) async fn create(
     connection: &EngineConnection,
@@ -253,40 +253,12 @@ pub(super) async fn end(connection: &EngineConnection, exec: &str) -> Result<(),
     while inspect(connection, exec).await?.awaits_process() && Instant::now() < deadline {
         time::sleep(EXIT_POLL).await;
     }
-    for signal in [Signal::HUP, Signal::KILL] {
-        let (mut sent, deadline) = (false, Instant::now() + GRACE);
-        while Instant::now() < deadline {
-            let seen = inspect(connection, exec).await?;
-            if !seen.running {
-                return Ok(());
-            }
-            sent = sent || send(&seen, signal)?;
-            time::sleep(EXIT_POLL).await;
-        }
-    }
-    Ok(())
-}
-
-/// Signals the command's process group, or only its process if it is not a group leader. Returns whether the process
-/// existed.
-fn send(seen: &ExecState, signal: Signal) -> Result<bool, RuntimeError> {
-    let refused =
-        |error: io::Error| RuntimeError::Failed(format!("failed to terminate the command: {error}"));
-    let Some(pid) = Pid::from_raw(seen.pid) else { return Ok(false) };
-    let groups = match fs::read_to_string(format!("/proc/{}/cgroup", seen.pid)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        read => read.map_err(refused)?,
-    };
-    // The engine is on another machine, or the pid has been reused.
-    if seen.container.is_empty() || !groups.contains(&seen.container) {
-        return Ok(false);
-    }
-    let leads = getpgid(Some(pid)).is_ok_and(|group| group == pid);
-    let sent = if leads { kill_process_group(pid, signal) } else { kill_process(pid, signal) };
-    match sent {
-        Err(rustix::io::Errno::SRCH) => Ok(false),
-        sent => sent.map(|()| true).map_err(|error| refused(error.into())),
-    }
+    let failed = |error: io::Error| RuntimeError::Failed(format!("failed to terminate the command: {error}"));
+    let Some(pid) = inspect(connection, exec).await?.local_process().map_err(failed)? else { return Ok(()) };
+    // This continues if the caller is canceled, so no process stays stopped.
+    let terminated = task::spawn_blocking(move || termination::terminate(pid)).await;
+    terminated.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(failed)?;
+    exit(connection, exec).await.map(drop)
 }
 
 struct ExecState {
@@ -299,6 +271,18 @@ struct ExecState {
 impl ExecState {
     fn awaits_process(&self) -> bool {
         self.pid == 0 && self.code.is_none()
+    }
+
+    /// `None` = the command has exited, or the engine is on another machine.
+    fn local_process(&self) -> io::Result<Option<Pid>> {
+        if !self.running || self.container.is_empty() {
+            return Ok(None);
+        }
+        match fs::read_to_string(format!("/proc/{}/cgroup", self.pid)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            // The pid may have been reused.
+            groups => Ok(groups?.contains(&self.container).then(|| Pid::from_raw(self.pid)).flatten()),
+        }
     }
 }
 
