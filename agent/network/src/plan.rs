@@ -159,7 +159,7 @@ impl NodePlan {
                     serving.entry(member.service).or_default().push(member);
                 }
                 MemberState::Stopping => drop(self.stopping.insert(member.address, member.instance)),
-                MemberState::Unready | MemberState::Lost => {}
+                MemberState::Running | MemberState::Unready | MemberState::Lost => {}
             }
         }
         for service in view.services.values() {

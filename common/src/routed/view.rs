@@ -135,6 +135,8 @@ pub enum MemberState {
     Serving,
     /// Runs but is not ready, and receives new connections only while no member of its service is serving.
     Fallback,
+    /// A project's replica that runs, but receives no balanced connections. Names still list it.
+    Running,
     /// Should run, but is not ready.
     Unready,
     /// Its open connections continue.

@@ -20,7 +20,7 @@ field!(TunnelKey, prost::bytes::Bytes, |key| key.0.into_iter().collect(), |name,
         .map_err(|_| InvalidMessage::invalid(name, "must be 32 bytes"))
 });
 field!(NetworkNames, Vec<String>, |names| names.to_vec(), |wire| wire.into_iter().collect());
-mirror_enum!(MemberState <=> v1::MemberState { Serving, Fallback, Unready, Stopping, Lost });
+mirror_enum!(MemberState <=> v1::MemberState { Serving, Fallback, Running, Unready, Stopping, Lost });
 mirror_checked!(NetworkSettings <=> v1::NetworkSettings {
     encrypted, isolated, instance_addresses, service_addresses, gateway, mtu, relay as relay_node_id,
 });

@@ -222,10 +222,9 @@ impl RoutedZone {
                 (NameKind::Hostname(address), _) => members.extend(self.view.members.get(address)),
                 (NameKind::Slot(slot), _) => members.extend(all.filter(|member| member.slot == *slot)),
                 _ if means_client => {
-                    // A health check tries each address, so an earlier version could pass it for a broken client.
+                    // The client's predecessor is no peer, and could pass a health check that tries each address.
                     let is_peer = |other: &&NetworkMember| {
-                        client.state == MemberState::Serving
-                            && other.state <= MemberState::Fallback
+                        other.state <= MemberState::Running
                             && (other.slot != client.slot || client.slot == 0 && other.node != client.node)
                     };
                     for member in std::iter::once(client).chain(all.filter(is_peer)) {
@@ -234,13 +233,12 @@ impl RoutedZone {
                 }
                 (_, Some(address)) => add(claim.service, address, String::new()),
                 (_, None) => {
-                    let best = self.members_of(claim.service, client).map(|member| member.state).min();
-                    let serving = all
-                        .filter(|member| Some(member.state) == best && member.state <= MemberState::Fallback);
-                    // Clustered software needs all of its members in `tasks.`.
-                    let (avoided, others): (Vec<_>, Vec<_>) = serving
-                        .partition(|member| !asked.tasks && self.view.avoids(client.node, member.node));
-                    members.extend(if others.is_empty() { avoided } else { others });
+                    let listed = self.listed_members(service, client, asked.tasks).into_iter();
+                    for member in
+                        listed.filter(|member| asked.instance.is_none_or(|id| id == member.instance))
+                    {
+                        add(claim.service, member.address, member.instance.to_string());
+                    }
                 }
             }
         }
@@ -254,6 +252,29 @@ impl RoutedZone {
             }
         }
         select_records(records, asked, kind)
+    }
+
+    /// The instances in `tasks.NAME`, or in the name of a service without a virtual address. As in Docker Compose, a
+    /// project lists all that run, because clustered software becomes healthy only after it has found its peers.
+    fn listed_members(
+        &self,
+        service: &NetworkService,
+        client: &NetworkMember,
+        is_tasks: bool,
+    ) -> Vec<&NetworkMember> {
+        let all: Vec<_> = self.members_of(service.service, client).collect();
+        let has_serving = all.iter().any(|member| member.state == MemberState::Serving);
+        let worst = match (service.in_project, has_serving) {
+            (true, _) => MemberState::Running,
+            (false, true) => MemberState::Serving,
+            (false, false) => MemberState::Fallback,
+        };
+        // Clustered software needs all of its members in `tasks.`.
+        let (avoided, others): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .filter(|member| member.state <= worst)
+            .partition(|member| !is_tasks && self.view.avoids(client.node, member.node));
+        if others.is_empty() { avoided } else { others }
     }
 
     /// The counterpart of an instance's or a service's address. The balancer serves only the IPv4 one, so a service

@@ -100,6 +100,11 @@ impl ClusterState {
             MemberState::Serving
         } else if self.is_fallback(instance) {
             MemberState::Fallback
+        } else if names.spec.is_in_project()
+            && matches!(instance.observed.progress.phase, InstancePhase::Running | InstancePhase::Ready)
+            && !self.volumes().lacks_data(instance.service, instance.slot)
+        {
+            MemberState::Running
         } else {
             MemberState::Unready
         };

@@ -8,7 +8,9 @@ use skein_common::{
     instance::InstancePhase,
     node::Liveness,
     routed::{MemberState, NetworkStatus, NetworkView},
-    service::{PortPublishing, RestartCondition, ServiceMode, UpdateOrder, rollout::RolloutControl},
+    service::{
+        PortPublishing, Probe, ProbeTest, RestartCondition, ServiceMode, UpdateOrder, rollout::RolloutControl,
+    },
 };
 
 use super::*;
@@ -216,5 +218,20 @@ fn only_other_services_reach_a_project_that_is_not_ready() {
         let has_fallback = view(&cluster).members.values().any(|one| one.state == MemberState::Fallback);
         assert_eq!(has_fallback || !ports[1].endpoints.is_empty(), is_project);
         assert!(ports[0].endpoints.is_empty());
+    }
+}
+
+#[test]
+fn a_running_replica_of_a_project_is_listed_before_its_readiness_probe_passes() {
+    for (is_project, expected) in [(true, MemberState::Running), (false, MemberState::Unready)] {
+        let (mut cluster, mut web) = (Cluster::routed(1), spec("web"));
+        web.container.probes.readiness = Some(Box::new(Probe::new(ProbeTest::Tcp { port: 80 })));
+        web.container.change_options(|options| options.project = is_project.then(Default::default));
+        let web = cluster.create(web);
+        cluster.plan_out();
+        let states = |cluster: &Cluster| Vec::from_iter(view(cluster).members.values().map(|one| one.state));
+        assert_eq!(states(&cluster), [MemberState::Unready]);
+        cluster.report(cluster.live(web)[0].id, InstancePhase::Running);
+        assert_eq!(states(&cluster), [expected]);
     }
 }

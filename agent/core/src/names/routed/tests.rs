@@ -259,12 +259,12 @@ fn a_container_of_a_project_finds_itself_and_services_that_are_not_ready() {
     view.services.clone().keys().for_each(|id| view.services[id].in_project = true);
     view.members.get_mut(&at(50)).unwrap().state = MemberState::Fallback;
     let cases = [
-        (22, "db", "22"),
+        (22, "db", "22 20 24"),
         (24, "store", "24 20 21"),
-        (52, "ring", "52"),
+        (52, "ring", "52 50 51"),
         (51, "ring", "51 50"),
         (WEB, "db", "2"),
-        (WEB, "ring", "51"),
+        (WEB, "ring", "50 51"),
     ];
     // The predecessor of 22.
     view.members.get_mut(&at(21)).unwrap().state = Serving;
@@ -278,6 +278,24 @@ fn a_container_of_a_project_finds_itself_and_services_that_are_not_ready() {
     check(&RoutedZone::new(&Arc::new(view.clone())), ZoneQueryType::A, &cases);
     view.members.remove(&at(51));
     check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &[(WEB, "ring", "50")]);
+}
+
+#[test]
+fn the_lists_of_a_project_contain_every_running_replica() {
+    let mut view = view();
+    view.members[&at(51)].state = MemberState::Fallback;
+    view.members[&at(52)].state = MemberState::Running;
+    let of_stack = [(WEB, "ring", "50"), (WEB, "tasks.ring", "50")];
+    check(&RoutedZone::new(&Arc::new(view.clone())), ZoneQueryType::A, &of_stack);
+    view.services.clone().keys().for_each(|id| view.services[id].in_project = true);
+    let of_project = [
+        (WEB, "ring", "50 51 52"),
+        (WEB, "tasks.ring", "50 51 52"),
+        (52, "ring", "52 50 51"),
+        (50, "ring", "50 51 52"),
+        (WEB, "tasks.db", "20 24"),
+    ];
+    check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &of_project);
 }
 
 #[test]
