@@ -75,7 +75,7 @@ async fn the_exit_code_is_that_of_the_stopped_container() -> Result<()> {
     let output = shop.with_exit(shop.output("compose up -t 1 --exit-code-from tests"), "db", 0, 3).await?;
     assert_eq!(output.status.code(), Some(137), "{output:?}");
 
-    // Tests that end gracefully have not passed if the database has exited.
+    // The code of the container that exits first does not count.
     let engine = shop.cluster.engine("n1")?;
     for code in [3, 0] {
         engine.set_faults(|faults| faults.latency.stop = LIMIT);
@@ -90,7 +90,7 @@ async fn the_exit_code_is_that_of_the_stopped_container() -> Result<()> {
             Ok(())
         };
         let (output, ()) = tokio::try_join!(shop.output("compose up -t 5 --exit-code-from tests"), exit)?;
-        assert_eq!(output.status.code(), Some(143), "{output:?}");
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
     }
     shop.cluster.stop().await
 }

@@ -33,7 +33,7 @@ use crate::{
 
 const POLL: Duration = Duration::from_millis(300);
 const EXIT_INTERRUPTED: u8 = 130;
-/// The result if the service of `--exit-code-from` was stopped, and has no result of its own.
+/// The result if the service of `--exit-code-from` was stopped before it had a container.
 const EXIT_TERMINATED: i64 = 143;
 
 /// One exit of a container: its instance, and the attempt that has ended.
@@ -262,9 +262,7 @@ impl<'a> AttachedUp<'a> {
         } else {
             let exits = self.exits(&self.services().await?).await?;
             let decisive = exits.iter().filter(|one| self.is_decisive(one));
-            let code = decisive.max_by_key(|one| one.created_revision).and_then(ps::exit_code);
-            // Interrupted tests may exit with 0, which scripts for `skein compose` must not take for a pass.
-            code.filter(|code| *code != 0 || self.app.conventions.has_docker_output)
+            decisive.max_by_key(|one| one.created_revision).and_then(ps::exit_code)
         };
         exec::exit_with(code.unwrap_or(EXIT_TERMINATED).try_into().unwrap_or(1))
     }
