@@ -28,9 +28,6 @@ use crate::{
     service::ports,
 };
 
-/// Sections in which variables are replaced. As in Docker, extensions are not among them.
-const SUBSTITUTED: [&str; 7] = ["name", "include", "services", "volumes", "networks", "secrets", "configs"];
-
 /// Maximum number of files that `include` and `extends` read.
 const MAX_FILES: usize = 256;
 /// Maximum length of their paths, which are prepended to every relative path in a file.
@@ -88,8 +85,11 @@ impl Loader<'_> {
     fn parse(&mut self, text: &str, file: usize, scope: Scope<'_>) -> Option<YamlNode> {
         let mut root = yaml::read(text, file, Dialect::Compose, self.report)?;
         root.field("").free_section(self.report)?;
-        let sections = if self.variables.keeps_references { &["include"][..] } else { &SUBSTITUTED };
-        for entry in root.entries_mut().iter_mut().filter(|entry| sections.contains(&entry.key.as_str())) {
+        let mut sections: Vec<_> = root.entries_mut().iter_mut().collect();
+        sections.retain(|entry| !self.variables.keeps_references || entry.key == "include");
+        // Extensions come last, so that a warning about an anchor's variable names the key that uses it.
+        sections.sort_by_key(|entry| entry.key.starts_with("x-"));
+        for entry in sections {
             substitute(&mut entry.value, &entry.key, scope.variables, &mut self.warned, self.report);
         }
         paths::rebase(&mut root, scope.base);

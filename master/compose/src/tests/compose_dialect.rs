@@ -99,6 +99,13 @@ fn variables_follow_docker_compose() {
 }
 
 #[test]
+fn variables_are_replaced_in_top_level_extensions() {
+    let stack = project("x-skein: { availability: '${NONE:-high}' }\nx-mine: [v$TAG]\nservices: { web: *a }");
+    assert!(spec(&stack, "web").is_highly_available());
+    assert_eq!(stack.document()["x-mine"][0], "v1.27");
+}
+
+#[test]
 fn related_services_start_in_order_on_one_node() {
     let stack = project(
         "services:
