@@ -160,15 +160,23 @@ fn comes_from_registry(lookup: &ResolveImageResponse, runs_tag: bool) -> bool {
     lookup.reference.contains('@') || (runs_tag && lookup.reference.is_empty())
 }
 
+const fn order(time: Timestamp) -> (i64, i32) {
+    (time.seconds, time.nanos)
+}
+
+/// Whether one of Docker's times is known to follow a push.
+fn is_after(time: &str, pushed_at: Option<Timestamp>) -> bool {
+    time.parse::<Timestamp>().ok().zip(pushed_at).is_some_and(|(time, pushed)| order(time) > order(pushed))
+}
+
 /// Whether Docker's times for an image all precede a push. Unknown times do not.
 fn predates(times: &[&str], pushed_at: Option<Timestamp>) -> bool {
-    let order = |time: Timestamp| (time.seconds, time.nanos);
     let latest = times.iter().filter_map(|time| time.parse::<Timestamp>().ok()).map(order).max();
     latest.zip(pushed_at).is_some_and(|(latest, pushed)| latest < order(pushed))
 }
 
-/// Pushes the image of each service with `build` whose name the user has moved back to an earlier release of the stack.
-/// Any other image may be a development build, or that of another project.
+/// Pushes the image of each service with `build` whose name the user has moved since the last push, with `docker build`
+/// or `docker tag`.
 ///
 /// # Errors
 /// When the push fails.
@@ -199,7 +207,7 @@ pub async fn removed(app: &App, stack: &Stack) -> Vec<String> {
 }
 
 /// The keys of the services to build again, because a rollback has undone their latest build, and the files may have been
-/// corrected since. Without high availability, this only warns, because scripts may rely on getting that build.
+/// corrected since.
 pub async fn rolled_back(app: &App, stack: &Stack, known: &[Service]) -> Vec<String> {
     let built =
         || stack.services.iter().filter(|one| one.build.is_some() && pinned_name(&one.spec).is_none());
@@ -220,15 +228,11 @@ pub async fn rolled_back(app: &App, stack: &Stack, known: &[Service]) -> Vec<Str
             .await
             .is_some_and(|image| undone.contains(&*image.reference))
         {
-            let fact = format!("the latest build of {} was rolled back", service.key);
-            if service.spec.is_highly_available() {
-                app.terminal.note(&format!("{fact}, so it is built from the current files"));
-                keys.push(service.key.clone());
-            } else {
-                app.terminal.print_stderr(&format!(
-                    "warning: {fact}, and is deployed again; to build the current files, add --build"
-                ));
-            }
+            app.terminal.note(&format!(
+                "the latest build of {} was rolled back, so it is built from the current files",
+                service.key
+            ));
+            keys.push(service.key.clone());
         }
     }
     keys
@@ -252,18 +256,14 @@ async fn follow_tag(app: &App, service: &ServiceSpec, dry_run: bool) -> Result<(
     }
     // Any new tag renews an image's tag time. The name has moved only if it has referred to the current image here.
     let has_moved = current_id.is_some() && push::was_pushed_here(app, &current);
-    let releases = if has_moved { app.api.images(Some(stack)).await? } else { Vec::new() };
-    let mut is_release = false;
-    for one in releases.iter().filter(|one| one.name == current.name) {
-        is_release = is_release || Box::pin(find(one)).await == local.id;
-    }
-    if !is_release {
-        warn_of_unsent(app, stack, &name, "it may be outdated, or built for another purpose");
+    let is_newer = local.created().is_some_and(|created| is_after(created, current.pushed_at));
+    if !has_moved && !is_newer {
+        warn_of_unsent(app, stack, &name, "another one was pushed to the cluster after it was built");
     } else if dry_run {
         app.terminal
             .print_line(&format!("the local {name} would be sent, which may update {}", service.name))?;
     } else if Box::pin(offer(app, service, &name, Unresolved::Pushed)).await?.is_some() {
-        app.terminal.note(&format!("using the local {name}, which was tagged after the last push"));
+        app.terminal.note(&format!("using the local {name}, which was built or tagged after the last push"));
     }
     Ok(())
 }

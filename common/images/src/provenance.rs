@@ -37,6 +37,12 @@ impl ImageProvenance {
         Path::new(self.graph_driver.as_ref()?.pointer("/Data/UpperDir")?.as_str()?).ancestors().nth(3)
     }
 
+    /// When the image was built, in the format of RFC 3339.
+    #[must_use]
+    pub fn created(&self) -> Option<&str> {
+        self.created.as_ref()?.as_str()
+    }
+
     /// When the image was built, and when it was last tagged on this computer, in the format of RFC 3339.
     #[must_use]
     pub fn times(&self) -> Vec<&str> {

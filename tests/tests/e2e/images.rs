@@ -80,26 +80,22 @@ pub async fn a_build_that_was_rolled_back_does_not_return_unnoticed() -> Result<
     let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     let node = cluster.node("n1")?;
     node.run("mkdir web").await?;
-    let up = async |version: &str, top: &str, flag: &str| {
+    let up = async |version: &str, flag: &str| {
         node.write("web/Dockerfile", format!("FROM skein-sample:v1\nENV RELEASE={version}"))?;
-        node.write(
-            "compose.yaml",
-            format!("{top}\nservices: {{ web: {{ build: web, deploy: {{ {QUICK} }} }} }}"),
-        )?;
+        node.write("compose.yaml", format!("services: {{ web: {{ build: web, deploy: {{ {QUICK} }} }} }}"))?;
         node.run(&format!("skein compose -p shop up --wait {flag} 2>&1; docker inspect shop-web-1")).await
     };
-    up("good", "", "--build").await?;
-    up("bad", "", "--build").await?;
-    for (top, note, release) in [
-        ("", "was rolled back, and is deployed again", "RELEASE=bad"),
-        ("x-skein: { availability: high }", "built from the current files", "RELEASE=fixed"),
-    ] {
-        node.run("skein compose -p shop rollback --to 1").await?;
-        let preview = up("fixed", top, "--dry-run").await?;
-        ensure!(preview.contains(note) && preview.contains("RELEASE=good"), "{preview}");
-        let output = up("fixed", top, "").await?;
-        ensure!(output.contains(note) && output.contains(release), "{output}");
+    up("good", "--build").await?;
+    up("bad", "--build").await?;
+    node.run("skein compose -p shop rollback --to 1").await?;
+    for (flag, release) in [("--dry-run", "RELEASE=good"), ("", "RELEASE=fixed")] {
+        let output = up("fixed", flag).await?;
+        ensure!(output.contains("built from the current files") && output.contains(release), "{output}");
     }
+    node.run("skein compose -p shop rollback --to 1").await?;
+    node.run(r"printf 'FROM skein-sample:v1\nENV RELEASE=manual' | docker build -t shop-web -").await?;
+    let output = up("fixed", "").await?;
+    ensure!(output.contains("using the local") && output.contains("RELEASE=manual"), "{output}");
     node.run("skein compose -p shop down").await?;
     cluster.finish(&[]).await
 }

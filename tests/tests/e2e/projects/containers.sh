@@ -399,9 +399,9 @@ END
     docker tag site site:old
     V=2 deploys 2 --build
     printf 'FROM box:1\nENV V=staging\n' | docker build -q -t site -
-    deploys 2
+    deploys staging
     docker tag site:old site
-    deploys 2 --dry-run | grep 'would be sent'
+    deploys staging --dry-run | grep 'would be sent'
     deploys 1
     # A colleague deploys, so this node gets the current image while its own name stays at the earlier one.
     XDG_CACHE_HOME=/tmp/colleague V=2 deploys 2 --build
