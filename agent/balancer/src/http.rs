@@ -52,6 +52,7 @@ use super::{
     response_body::{ResponseBody, StreamedBody},
     service_port::{EndpointHint, LeasedEndpoint, ServicePort},
     shared_port::{PortOwner, RouteTarget, SharedPort},
+    transport::idle_connections::OpenRequests,
 };
 
 /// One request and its response.
@@ -60,6 +61,8 @@ struct HttpExchange {
     port: Arc<ServicePort>,
     /// The route's response timeout, if it has one.
     limit: Option<Duration>,
+    /// The request is a gRPC call, over HTTP/2 on both sides.
+    is_call: bool,
     attempts: Cell<ForwardAttempts>,
 }
 
@@ -83,10 +86,14 @@ async fn respond(
     connection: &Rc<HttpClientConnection>,
     request: &mut Request<ClientBody>,
 ) -> Response<ResponseBody> {
-    let (exchange, ruled) = match route(connection, request) {
+    let (mut exchange, ruled) = match route(connection, request) {
         Continue(routed) => routed,
         Break(response) => return response,
     };
+    exchange.is_call = !connection.is_watched
+        && error_response::ResponseFormat::of(request) == error_response::ResponseFormat::Grpc
+        && exchange.port.state().policy.upstream.is_http2();
+    let _call = exchange.quiet_calls().map(OpenRequests::begin);
     exchange.run(request, ruled).await
 }
 
@@ -148,7 +155,14 @@ fn route_behind_proxy(
 
 impl HttpExchange {
     fn new(connection: Rc<HttpClientConnection>, port: Arc<ServicePort>, limit: Option<Duration>) -> Self {
-        Self { connection, port, limit, attempts: Cell::default() }
+        Self { connection, port, limit, is_call: false, attempts: Cell::default() }
+    }
+
+    /// The connection's count of calls that may stay silent, if this is one. An idle timeout that a user has chosen
+    /// applies to every request.
+    fn quiet_calls(&self) -> Option<&OpenRequests> {
+        (self.is_call && self.port.state().policy.timeouts.has_default_idle())
+            .then_some(&self.connection.calls)
     }
 
     async fn run(
@@ -276,7 +290,8 @@ impl HttpExchange {
                 ResponseBody::Line(None)
             }
             (body, _) => {
-                let (pool, _busy) = (Rc::clone(&self.connection.pool), self.connection.requests.begin());
+                let open = self.quiet_calls().unwrap_or(&self.connection.requests);
+                let (pool, _busy) = (Rc::clone(&self.connection.pool), open.begin());
                 ResponseBody::streamed(StreamedBody { body, held, pool, _busy })
             }
         })

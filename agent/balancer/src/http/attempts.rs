@@ -7,7 +7,7 @@ use std::{io, pin::pin, task::Context, time::Duration};
 
 use hyper::{Request, Response, Version, header};
 use skein_agent_core::balance::ResolvedEndpoint;
-use skein_common::InstanceId;
+use skein_common::{InstanceId, service::BalanceTimeouts};
 use tokio::time::{self, Instant};
 
 use super::{
@@ -23,6 +23,9 @@ use crate::{
     service_port::{EndpointHint, LeasedEndpoint},
     transport::instance_stream::Destination,
 };
+
+/// Stands for no timeout, and is within the range of timers.
+const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// A failed attempt, with the body to send if the request can be retried.
 struct FailedAttempt {
@@ -77,7 +80,7 @@ impl HttpExchange {
         let mut to = Destination::new(address, held.policy().upstream, || headers::host(head).ok()?);
         // The policy may have changed since the head was rewritten.
         to.is_h2 = head.version() == Version::HTTP_2;
-        let (limit, is_h2) = (self.limit.unwrap_or(timeouts.request), to.is_h2);
+        let (limit, is_h2) = (response_timeout(self.limit, timeouts.request, self.is_call), to.is_h2);
         let pool = &self.connection.pool;
         let is_harmless = is_safe_to_retry(head, &body);
         let mut is_second = false;
@@ -166,6 +169,13 @@ impl HttpExchange {
     }
 }
 
+/// A gRPC server may send its headers only with its first message, and the client cancels a call at its deadline. The
+/// default timeout therefore does not apply to calls.
+fn response_timeout(of_route: Option<Duration>, of_service: Duration, is_call: bool) -> Duration {
+    let is_unlimited = is_call && of_service == BalanceTimeouts::default().request;
+    of_route.unwrap_or(if is_unlimited { UNLIMITED } else { of_service })
+}
+
 /// Waits for the response. The client's timeout applies while it still has to send part of the body; otherwise the
 /// instance's applies. Returns `None` on timeout.
 async fn with_upload_timeout<T>(
@@ -201,4 +211,22 @@ fn is_unreachable(error: &io::Error) -> bool {
 /// 9.2.2).
 fn is_safe_to_retry(head: &Request<ClientBody>, body: &RequestBody) -> bool {
     head.method().is_idempotent() && body.upload().is_none() && !head.headers().contains_key(header::UPGRADE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_timeout_that_a_user_has_chosen_ends_a_grpc_call() {
+        let (default, chosen) = (BalanceTimeouts::default().request, Duration::from_secs(5));
+        for (of_route, of_service, is_call, expected) in [
+            (None, default, true, UNLIMITED),
+            (None, default, false, default),
+            (None, chosen, true, chosen),
+            (Some(default), default, true, default),
+        ] {
+            assert_eq!(response_timeout(of_route, of_service, is_call), expected);
+        }
+    }
 }

@@ -40,7 +40,7 @@ use crate::{
     shared_port::PortOwner,
     transport::{
         client_stream::ClientStream,
-        idle_connections::{ConnectionActivity, IdleState, OpenRequests, until_idle, until_timeout},
+        idle_connections::{ConnectionActivity, IdleState, OpenRequests, until_idle, until_unused},
         local_executor::LocalExecutor,
     },
 };
@@ -68,6 +68,8 @@ pub(super) struct HttpClientConnection {
     pub(super) pool: Rc<ConnectionPool>,
     pub(super) activity: ConnectionActivity,
     pub(super) requests: OpenRequests,
+    /// The gRPC calls that keep the connection open while it is silent.
+    pub(super) calls: OpenRequests,
     /// Shared, because an upgraded connection keeps the permit after HTTP handling has finished.
     pub(super) permit: Rc<ConnectionPermit>,
 }
@@ -88,10 +90,10 @@ pub(crate) async fn serve(
     let Ok(Ok(is_h2)) = h2 else { return };
     let activity = stream.activity();
     let client = ClientIdentity::of(peer, stream.has_tls());
-    let requests = OpenRequests::default();
+    let (requests, calls) = (OpenRequests::default(), OpenRequests::default());
     let is_watched = !is_h2;
     let connection =
-        Rc::new(HttpClientConnection { owner, is_watched, client, pool, activity, requests, permit });
+        Rc::new(HttpClientConnection { owner, is_watched, client, pool, activity, requests, calls, permit });
     // Boxed, so that an HTTP/1.1 connection does not pay for the memory of HTTP/2.
     let ended = match is_h2 {
         true => Box::pin(serve_h2(stream, &connection)).await,
@@ -115,7 +117,7 @@ async fn serve_h2(stream: ClientStream, connection: &Rc<HttpClientConnection>) -
         .max_header_list_size(MAX_HEAD_BYTES)
         .serve_connection(TokioIo::new(stream), service);
     let (mut serving, mut still) =
-        (pin!(serving), pin!(until_timeout(&connection.activity, connection.owner.idle())));
+        (pin!(serving), pin!(until_unused(&connection.activity, &connection.calls, connection.owner.idle())));
     tokio::select! {
         biased;
         ended = &mut serving => return ended,

@@ -127,6 +127,17 @@ pub(crate) async fn until_timeout(activity: &ConnectionActivity, timeout: Durati
     }
 }
 
+/// Like [`until_timeout`], but open `calls` keep the connection in use as long as its client reads. TCP keep-alive
+/// detects a client that has vanished.
+pub(crate) async fn until_unused(activity: &ConnectionActivity, calls: &OpenRequests, timeout: Duration) {
+    loop {
+        until_timeout(activity, timeout).await;
+        if calls.0.open.get() == 0 || activity.is_blocked() {
+            return;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -137,6 +148,18 @@ mod tests {
     async fn after(activity: &ConnectionActivity, requests: &OpenRequests) -> (IdleState, Duration) {
         let began = time::Instant::now();
         (until_idle(activity, requests, QUIET, TIMEOUT).await, began.elapsed())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_call_keeps_its_connection_unless_the_client_stops_reading() {
+        let (activity, calls) = (ConnectionActivity::default(), OpenRequests::default());
+        let closes =
+            async || time::timeout(TIMEOUT * 10, until_unused(&activity, &calls, TIMEOUT)).await.is_ok();
+        assert!(closes().await);
+        let _call = calls.begin();
+        assert!(!closes().await);
+        activity.set_blocked(true);
+        assert!(closes().await);
     }
 
     #[tokio::test(start_paused = true)]
