@@ -555,6 +555,26 @@ impl ApiClient {
         call!(self, RetrySafety::Read, cluster.get_status(v1::GetStatusRequest {}))
     }
 
+    /// The status of the first member that knows a leader, if there is one. A master that was removed keeps responding,
+    /// but only for itself. Later calls go to the master whose status this returns.
+    pub async fn cluster_status(&self) -> Result<GetStatusResponse, Failure> {
+        let mut status = self.status().await?;
+        let first = status.name.clone();
+        for _ in 1..self.masters.addresses().len() {
+            let is_member = |name: &str| status.members.iter().any(|member| member.name == name);
+            if is_member(&status.name) && is_member(&status.leader) {
+                break;
+            }
+            self.masters.fail_over();
+            status = self.status().await?;
+            // The others are unreachable.
+            if status.name == first {
+                break;
+            }
+        }
+        Ok(status)
+    }
+
     pub async fn diagnose(&self) -> Result<Vec<v1::Finding>, Failure> {
         let request = v1::DiagnoseRequest { consistency: self.consistency };
         Ok(call!(self, RetrySafety::Read, cluster.diagnose(request))?.findings)

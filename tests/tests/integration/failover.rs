@@ -22,7 +22,7 @@ use skein_tests::{
         watch::{HistoryEntry, Watcher},
     },
     cluster::InProcessCluster,
-    wait,
+    process, wait,
 };
 use tokio::time::timeout;
 use tonic::Code;
@@ -309,6 +309,17 @@ async fn a_fourth_master_joins_and_one_leaves() -> Result<()> {
         let status = cluster.client.status(remaining).await.map_err(|status| status.to_string())?;
         let gone = status.members.iter().all(|member| member.name != name);
         wait::expect(gone && status.members.len() == 3 && status.leader != name, || format!("{status:?}"))
+    })
+    .await?;
+    // The removed master still runs, and is the first that the CLI tries.
+    let masters = format!("{},{}", cluster.api_address(leader), cluster.api_address(remaining));
+    let directory = tempfile::tempdir()?;
+    wait::until("the CLI shows the remaining members", LIMIT, async || {
+        let environment = [("SKEIN_MASTERS", masters.as_str())];
+        let output = process::run("skein", &["cluster", "status"], &environment, directory.path()).await;
+        let shown = output.map_err(|error| error.to_string())?.stdout;
+        let shown = String::from_utf8_lossy(&shown);
+        wait::expect(shown.contains("3 of 3 voters available"), || shown.to_string())
     })
     .await?;
     cluster.kill_master(leader).await?;

@@ -18,7 +18,7 @@ use crate::{
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn run(app: &App) -> Result<(), Failure> {
-    let mut status = app.api.status().await?;
+    let mut status = app.api.cluster_status().await?;
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
         return app.print_one(&ClusterStatusOutput(status));
     }

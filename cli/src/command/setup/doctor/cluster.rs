@@ -15,7 +15,7 @@ use crate::{app::App, failure::Failure, progress::probes};
 /// # Errors
 /// When no master reports its status.
 pub(super) async fn check(app: &App) -> Result<Vec<CheckResult>, Failure> {
-    let status = app.api.status().await?;
+    let status = app.api.cluster_status().await?;
     if !status.leader.is_empty() {
         // The diagnosis reports why these reads fail.
         let _ = probes::conditions(&app.api).await;
