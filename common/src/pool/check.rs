@@ -103,6 +103,10 @@ impl ProviderSpec {
 }
 
 impl HetznerProvider {
+    /// Every server has a public address, and Hetzner filters nothing by default.
+    pub const NO_FIREWALL: &str = "firewalls is required, or the pool's machines would serve every published port to the \
+        internet: create a firewall at Hetzner, list its name in the pool's file, and run skein pool apply";
+
     fn check(&self, pool: &str, found: &mut Violations) {
         if pool.contains(['_', '.']) || pool.ends_with('-') {
             let text = "Hetzner uses the pool's name in host names and labels: use only letters, digits and inner hyphens";
@@ -113,6 +117,9 @@ impl HetznerProvider {
         }
         if self.server_type.is_empty() {
             found.add("spec.provider.hetzner.type", "type is required: a server type such as cpx32");
+        }
+        if self.firewalls.is_empty() {
+            found.add("spec.provider.hetzner.firewalls", Self::NO_FIREWALL);
         }
         if !self.endpoint.is_empty() {
             check_url("spec.provider.hetzner.endpoint", &self.endpoint, found);

@@ -355,15 +355,16 @@ pools:
     }
 
     #[test]
-    fn a_cloud_pool_needs_a_token_a_type_a_maximum_and_a_package() {
+    fn a_cloud_pool_needs_a_token_a_type_a_firewall_a_maximum_and_a_package() {
         let text = "pools: {small: {max: 2, cost: 0.0056, repair_after: off, \
-            provider: {hetzner: {token: t, type: cpx32}}, package: {url: 'https://h/p', sha256: SUM}}}";
+            provider: {hetzner: {token: t, firewalls: [f], type: cpx32}}, package: {url: 'https://h/p', sha256: SUM}}}";
         let text = text.replace("SUM", &"a".repeat(64));
         let small = &pools("p.yaml", &text).unwrap()[0];
         assert_eq!((small.cost(), small.pace.repair_after()), (Some(HourlyCost(5_600)), None));
         for (from, to, expected) in [
             ("small", "my_pool", "host names"),
             ("token: t, ", "", "hetzner: token is required"),
+            ("firewalls: [f], ", "", "hetzner: firewalls is required"),
             ("https", "ftp", "package.url: an http"),
             ("aaaa}", "}", "package.sha256"),
         ] {

@@ -98,6 +98,9 @@ impl Hetzner {
 
     /// The part of a create request that all of the pool's servers share.
     async fn blueprint(&self) -> Result<Value, ProviderError> {
+        if self.settings.firewalls.is_empty() {
+            return Err(ProviderError::Refused(HetznerProvider::NO_FIREWALL.to_owned()));
+        }
         let (api, settings) = (self.api()?, &self.settings);
         let (mut firewalls, mut networks) = (Vec::new(), Vec::new());
         for name in &settings.firewalls {

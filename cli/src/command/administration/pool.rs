@@ -10,7 +10,7 @@ use std::{
 };
 
 use clap_complete::ArgValueCompleter;
-use skein_common::pool::{HourlyCost, PoolSpec, ProviderSpec};
+use skein_common::pool::{HourlyCost, PoolSpec};
 use skein_compose::{self as compose, DEFAULT_HOLD};
 use skein_output::{OutputFormat, text};
 use skein_proto::v1;
@@ -218,9 +218,6 @@ async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
             (false, true) => "would be applied",
         };
         app.print_done(&answer.pool.unwrap_or_default(), &format!("pool {} {did}", spec.name))?;
-        if matches!(&spec.provider, ProviderSpec::Hetzner(hetzner) if hetzner.firewalls.is_empty()) {
-            app.terminal.note(&format!("warning: pool {} has no firewalls, so its machines serve all published ports to the internet", spec.name));
-        }
         if answer.created && !args.dry_run && spec.package.is_some() {
             app.terminal.note(&format!("next: try one machine with skein pool check {}", spec.name));
         }
