@@ -7,6 +7,7 @@ use std::{
 };
 
 use serde_json::Value;
+use skein_common::access::credential::REDACTED;
 use skein_compose::{
     ComposeInput, ComposeSource, PROFILES_VARIABLE, STACK_LABEL, Stack,
     canonical::{self, CanonicalOptions},
@@ -245,6 +246,12 @@ impl Project {
             return Err(no_file());
         }
         let text = deployment.compose_file;
+        if text == REDACTED {
+            return Err(Failure::Failed(format!(
+                "you may not change project {}\nnext: skein whoami",
+                self.name
+            )));
+        }
         let files = [ComposeSource { name: format!("the deployment of {}", self.stack), text }];
         let input = ComposeInput { files: &files, ..self.input(Some(&self.name)) };
         project::read(&input, &self.options(&[])).map(Some).map_err(Failure::File)

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::{ConfigId, Revision, Timestamp, Violations};
+use crate::{ConfigId, Revision, Timestamp, Violations, access::credential::REDACTED};
 
 /// The limit of Swarm: a config is meant for configuration files, not for data.
 pub const MAX_CONFIG_BYTES: usize = 1000 * 1024;
@@ -154,6 +154,9 @@ impl ConfigSpec {
         let mut found = Violations::default();
         if let Some(why) = wrong_name(&self.name) {
             found.add("spec.name", why);
+        }
+        if self.content[..] == *REDACTED.as_bytes() {
+            found.add("spec.content", format!("is {REDACTED}: read it again as a user who may change it"));
         }
         let size = self.content.len();
         if size > MAX_CONFIG_BYTES {

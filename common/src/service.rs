@@ -25,6 +25,7 @@ mod mount;
 mod names;
 mod networking;
 mod probe;
+mod redaction;
 mod replica_ports;
 mod restarts;
 pub mod rollout;

@@ -20,26 +20,33 @@ impl ReadScope {
     #[must_use]
     pub fn of(caller: &Caller) -> Self {
         match caller {
-            Caller::User(user) if user.restricted => Self(Some(user.clone())),
+            Caller::User(user) => Self(Some(user.clone())),
             _ => Self(None),
         }
     }
 
     #[must_use]
-    pub const fn is_restricted(&self) -> bool {
-        self.0.is_some()
+    pub fn is_restricted(&self) -> bool {
+        self.patterns().is_some()
     }
 
     /// The patterns for [`matches_stack`]; `None` = unrestricted.
     #[must_use]
     pub fn patterns(&self) -> Option<&BTreeSet<String>> {
-        self.0.as_ref().map(|user| &user.stacks)
+        self.0.as_ref().filter(|user| user.restricted).map(|user| &user.stacks)
     }
 
     /// A restricted scope excludes objects without a stack, for which `stack` is empty.
     #[must_use]
     pub fn includes(&self, stack: &str) -> bool {
         self.0.as_ref().is_none_or(|user| user.reads(stack))
+    }
+
+    /// Whether the caller sees the stack's variables, commands and files. Anyone who may change a stack can read them
+    /// in its containers, and nobody else needs them.
+    #[must_use]
+    pub fn shows_values(&self, stack: &str) -> bool {
+        self.0.as_ref().is_none_or(|user| user.deploys(Some(stack)))
     }
 
     /// A restricted scope includes the time series of its stacks and of nodes.

@@ -82,6 +82,7 @@ impl ServiceSpec {
         super::data::check(self, &mut found);
         super::home::check(self, &mut found);
         super::sizing::check(self, &mut found);
+        super::redaction::check(self, &mut found);
         super::container_options::check(self, &mut found);
         check_interval("spec.monitoring_interval", self.monitoring_interval, &mut found);
         if self.disruption == Some(DisruptionBudget::MaxUnavailable(0)) {

@@ -7,6 +7,7 @@ mod client_addresses;
 mod data;
 mod entry_point;
 mod names;
+mod users;
 pub mod volumes;
 
 use std::{collections::HashMap, net::SocketAddr};
@@ -14,7 +15,7 @@ use std::{collections::HashMap, net::SocketAddr};
 use skein_common::Timestamp;
 use skein_proto::v1::{
     AlertConfig, AlertRoute, GetEntryPointResponse, GetStatusResponse, ListNodeConditionsResponse,
-    ListVolumesResponse, Liveness, Member, MemberHealth, MemberRole, Node, Service,
+    ListVolumesResponse, Liveness, Member, MemberHealth, MemberRole, Node, Service, User,
 };
 use skein_text as text;
 
@@ -31,6 +32,8 @@ pub struct ClusterFacts {
     /// With their data, as `GetNode` returns them.
     pub nodes: Vec<Node>,
     pub services: Vec<Service>,
+    /// Empty unless the caller is an admin.
+    pub users: Vec<User>,
     /// `None` for a restricted user.
     pub alerts: Option<AlertConfig>,
     /// `None` if the call failed.
@@ -118,6 +121,7 @@ fn cluster(facts: &ClusterFacts, now: Timestamp) -> Vec<CheckResult> {
     }
     results.extend(data::check(&facts.nodes, &facts.services));
     results.extend(client_addresses::check(&facts.services));
+    results.extend(users::check(&facts.users));
     results.extend(entry_point::check(&facts.entry_point, &facts.single_node_hosts));
     results.push(match &facts.alerts {
         Some(config) => alert_receivers(config),

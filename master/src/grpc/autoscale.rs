@@ -32,7 +32,7 @@ use super::{
     Api, RpcResult,
     request::{decode, forward_to_leader::on_leader, read},
 };
-use crate::{blocking, status::CallError};
+use crate::{blocking, current_call, status::CallError};
 
 const MAX_INSTANCES: usize = 10_000;
 const MAX_DEMAND: usize = 100_000;
@@ -100,11 +100,12 @@ impl AutoscaleService for Api {
             explained.sentences.push(format!("The service does not scale to zero, because {obstacle}."));
         }
         let failures = leader.autoscaler.failures(service.id);
-        explained.sentences.extend(
-            failures
-                .iter()
-                .map(|(name, failure)| format!("The source for {name} returned no value: {failure}.")),
-        );
+        // The cause can quote the source's URL or query.
+        let shows_cause = current_call::scope().shows_values(service.spec.stack());
+        explained.sentences.extend(failures.iter().map(|(name, failure)| {
+            let cause = if shows_cause { format!(": {failure}") } else { String::new() };
+            format!("The source for {name} returned no value{cause}.")
+        }));
         Ok(Response::new(explained))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_common::{
     ConfigId,
-    access::Role,
+    access::{Role, credential::REDACTED},
     config::{Config, ConfigSpec},
     service::STACK_LABEL,
 };
@@ -62,8 +62,11 @@ impl ConfigService for Api {
         decode::reference("config", &request.config).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let config = find(&state, &request.config).map_err(CallError::from)?;
-        let spec = Some(v1::ConfigSpec::from(&config.spec));
-        let config = v1::Config { spec, users: state.config_users(config.id), ..view(&config) };
+        let mut spec = v1::ConfigSpec::from(&config.spec);
+        if !state.shows_content(&current_call::scope(), &config) {
+            spec.content = REDACTED.into();
+        }
+        let config = v1::Config { spec: Some(spec), users: state.config_users(config.id), ..view(&config) };
         Ok(Response::new(v1::GetConfigResponse { config: Some(config) }))
     }
 

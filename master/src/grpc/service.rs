@@ -29,7 +29,7 @@ use super::{
     },
     response::{page::PageRequest, view},
 };
-use crate::{outbox::OutboxStream, status::CallError};
+use crate::{current_call, outbox::OutboxStream, status::CallError};
 
 #[tonic::async_trait]
 impl ServiceService for Api {
@@ -58,7 +58,8 @@ impl ServiceService for Api {
         decode::reference("service", &request.service).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let service = read::service(&state, &request.service).map_err(CallError::from)?;
-        Ok(Response::new(v1::GetServiceResponse { service: Some(view::service(&state, &service)) }))
+        let service = Some(view::service(&state, &current_call::scope(), &service));
+        Ok(Response::new(v1::GetServiceResponse { service }))
     }
 
     async fn list_services(
@@ -79,7 +80,8 @@ impl ServiceService for Api {
             .skip_while(|service| page.after.is_some_and(|after| service.id.get() <= after))
             .filter(|service| owner.is_none() || service.owner == owner)
             .filter(|service| has_labels(&service.spec, &request.labels));
-        let page = page.cut(matching, |service| service.id.get(), |service| view::service(&state, service));
+        let scope = current_call::scope();
+        let page = page.cut(matching, |one| one.id.get(), |one| view::service(&state, &scope, one));
         Ok(Response::new(v1::ListServicesResponse {
             services: page.items,
             next_page_token: page.next_token,
@@ -263,7 +265,7 @@ impl ServiceService for Api {
         decode::reference("service", &request.service).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let service = read::service(&state, &request.service).map_err(CallError::from)?;
-        let generations = view::generations(&state, &service);
+        let generations = view::generations(&state, &current_call::scope(), &service);
         Ok(Response::new(v1::ListServiceGenerationsResponse { generations }))
     }
 
@@ -278,7 +280,9 @@ impl ServiceService for Api {
         let written = write.run(&self.store, CommandKind::DeleteService { id, expected }).await?;
         let service = shown(&written).unwrap_or_else(|_| match before {
             // A service without instances may already be gone.
-            Some(before) => view::service(&written.state, &deleting(&before, written.revision)),
+            Some(before) => {
+                view::service(&written.state, &current_call::scope(), &deleting(&before, written.revision))
+            }
             None => v1::Service { id: id.to_string(), deleting: true, ..Default::default() },
         });
         Ok(Response::new(v1::DeleteServiceResponse { service: Some(service) }))
@@ -292,7 +296,7 @@ impl ServiceService for Api {
     ) -> RpcResult<Self::WatchServicesStream> {
         let request = request.into_inner();
         let v1::WatchServicesRequest { after_revision, service, include_status, labels } = request;
-        let topic = ServiceTopic { service, labels, include_status };
+        let topic = ServiceTopic { service, labels, include_status, scope: current_call::scope() };
         Ok(Response::new(self.watches.start(after_revision, topic).await?))
     }
 }
@@ -381,7 +385,7 @@ fn shown(written: &WriteResult) -> Result<v1::Service, CallError> {
         }
     };
     let service = written.state.service(id).ok_or_else(gone)?;
-    Ok(view::service(&written.state, service))
+    Ok(view::service(&written.state, &current_call::scope(), service))
 }
 
 /// The final form of a deleted service, as shown to a watch or a caller.

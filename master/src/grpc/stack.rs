@@ -57,8 +57,10 @@ impl StackService for Api {
         request: Request<v1::ListStacksRequest>,
     ) -> RpcResult<v1::ListStacksResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
+        let scope = current_call::scope();
         let summarize = move || {
-            let services = Vec::from_iter(state.services().map(|one| response::view::service(&state, one)));
+            let services =
+                Vec::from_iter(state.services().map(|one| response::view::service(&state, &scope, one)));
             v1::StackSummary::of(&services)
         };
         let stacks = blocking::run(summarize).await;
@@ -162,8 +164,9 @@ impl StackService for Api {
             let deployment = find(&state, &stack, number).map_err(CallError::from)?.clone();
             let (now, began) = (self.store.now(), Instant::now());
             number = deployment.number;
+            let reader = include_definition.then(current_call::scope);
             let response =
-                blocking::run(move || view::details(&state, &deployment, now, include_definition)).await;
+                blocking::run(move || view::details(&state, &deployment, now, reader.as_ref())).await;
             let is_open = |one: &v1::Deployment| {
                 let is_ready = until_ready && one.startup_period().is_some();
                 one.outcome() == v1::DeploymentOutcome::InProgress && !one.needs_user && !is_ready
@@ -254,7 +257,7 @@ impl Api {
             let predicted = predicted.transpose()?.unwrap_or_default();
             Ok(v1::DeployStackResponse {
                 deployment: Some(view::deployment(deployment)),
-                services: services.map(|service| response::view::service(state, service)).collect(),
+                services: services.map(|service| response::view::service(state, &scope, service)).collect(),
                 warnings: notes.into_iter().chain(requested.iter().enumerate().flat_map(warn)).collect(),
                 plan_etag,
                 instances: plan::instances(&before, &scope, &deploy.services, &predicted),

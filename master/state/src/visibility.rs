@@ -12,12 +12,13 @@ use skein_common::{
     ServiceId,
     access::ReadScope,
     alert::LabelSet,
+    config::Config,
     event::{Event, EventReason},
     node::Node,
     service::{Generation, ServiceSpec},
 };
 
-use crate::{ClusterState, StateChange};
+use crate::{ClusterState, StateChange, authorization::stack_of, owners::NameKind};
 
 /// Replaces the name of a service that the reader may not see.
 pub const HIDDEN: &str = "<hidden>";
@@ -52,6 +53,15 @@ impl ClusterState {
     pub(crate) fn stack_of_alert<'a>(&'a self, labels: &'a LabelSet) -> &'a str {
         let service = labels.get("service").and_then(|name| self.service_by_name(name));
         service.map(|one| one.spec.stack()).or(labels.get("stack").map(String::as_str)).unwrap_or_default()
+    }
+
+    /// Whether the reader sees the values of a stack that owns or mounts the config.
+    #[must_use]
+    pub fn shows_content(&self, scope: &ReadScope, config: &Config) -> bool {
+        let owner = self.retained_owners.exact(NameKind::Config, &config.spec.name);
+        scope.shows_values(stack_of(&config.spec.labels))
+            || owner.is_some_and(|owner| owner.stacks.iter().any(|stack| scope.shows_values(stack)))
+            || self.specs.values().any(|spec| spec.uses_config(config.id) && scope.shows_values(spec.stack()))
     }
 
     fn shows_event(&self, scope: &ReadScope, event: &Event) -> bool {

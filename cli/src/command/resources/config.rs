@@ -5,7 +5,10 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use clap_complete::ArgValueCompleter;
-use skein_common::config::{ConfigSpec, MAX_CONFIG_BYTES};
+use skein_common::{
+    access::credential::REDACTED,
+    config::{ConfigSpec, MAX_CONFIG_BYTES},
+};
 use skein_proto::v1::{self, Config};
 
 use crate::{app::App, command::each, completion, failure::Failure, files};
@@ -80,6 +83,12 @@ pub async fn run(app: &App, command: ConfigCommand) -> Result<(), Failure> {
         ConfigCommand::Inspect(args) => {
             let config = app.api.config(&args.config).await?;
             match config.spec {
+                Some(spec) if args.content && spec.content == REDACTED.as_bytes() => {
+                    Err(Failure::Failed(format!(
+                        "only users who may change a stack that uses config {} can read its content\nnext: skein whoami",
+                        spec.name
+                    )))
+                }
                 Some(spec) if args.content => Ok(app.terminal.print_bytes(&spec.content)?),
                 _ => app.print_one(&config),
             }

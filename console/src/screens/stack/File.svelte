@@ -30,7 +30,9 @@
     <a class="button small" href={route.with({ tab: 'compare', from: String(number), to: 'current' })}>Show changes</a>
   </div>
 {/if}
-{#if stored}
+{#if stored === '<redacted>'}
+  <Empty text="Only users who may change this stack can read its Compose file." />
+{:else if stored}
   {#await import('./yaml') then { toYaml }}
     {const text = $derived(toYaml(stored))}
     <Section title="Compose file" note="with variables and images resolved" padded>

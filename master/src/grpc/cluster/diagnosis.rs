@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_common::alert::AlertConfig;
+use skein_common::{access::Role, alert::AlertConfig};
 use skein_master_diagnosis::{ClusterFacts, diagnose};
 use skein_master_state::ClusterState;
 use skein_proto::v1::{
@@ -45,10 +45,12 @@ async fn collect_facts(api: &Api, state: Arc<ClusterState>, deadline: Instant) -
         timeout_at(deadline, api.list_node_conditions(Request::new(v1::ListNodeConditionsRequest {}))),
     );
     let alerts: &AlertConfig = state.alerts().config();
-    let alerts = (!current_call::scope().is_restricted()).then(|| v1::AlertConfig::from(alerts));
+    let (scope, is_admin) = (current_call::scope(), current_call::caller().is(Role::Admin));
+    let alerts = (!scope.is_restricted()).then(|| v1::AlertConfig::from(alerts));
     blocking::run(move || ClusterFacts {
         nodes: state.nodes().map(|node| view::node_with_volumes(&state, node)).collect(),
-        services: state.services().map(|service| view::service(&state, service)).collect(),
+        services: state.services().map(|service| view::service(&state, &scope, service)).collect(),
+        users: state.access().users.values().filter(|_| is_admin).map(|user| user.as_ref().into()).collect(),
         alerts,
         entry_point: super::entry_point::status(&state),
         single_node_hosts: hosts.into_iter().map(|(host, node)| (host, state.node_name(node))).collect(),

@@ -5,10 +5,11 @@
 
 use skein_common::{
     Revision, Violations,
+    access::ReadScope,
     event::{Event, EventSeverity, EventSubject},
     instance::{DesiredState, Instance, InstancePhase, InstanceTransition, Slot, TransitionAuthor},
     node::Node,
-    service::CronCalendar,
+    service::{CronCalendar, ServiceSpec},
 };
 use skein_master_consensus::store::{Member, MemberHealth, Role};
 use skein_master_planner::mirrors::condition;
@@ -65,11 +66,17 @@ pub fn rebalance_move(state: &ClusterState, one: &PredictedMove) -> v1::Rebalanc
     }
 }
 
+/// Every stored spec in a response passes through here.
 #[must_use]
-pub fn service(state: &ClusterState, service: &Service) -> v1::Service {
+pub fn service_spec(scope: &ReadScope, spec: &ServiceSpec) -> v1::ServiceSpec {
+    if scope.shows_values(spec.stack()) { spec.into() } else { (&spec.redacted()).into() }
+}
+
+#[must_use]
+pub fn service(state: &ClusterState, scope: &ReadScope, service: &Service) -> v1::Service {
     v1::Service {
         id: service.id.to_string(),
-        spec: Some(service.spec.as_ref().into()),
+        spec: Some(service_spec(scope, &service.spec)),
         generation: service.generation.0,
         deleting: service.deleting,
         stopped: service.is_stopped() && !service.deleting,
@@ -100,7 +107,7 @@ pub fn service(state: &ClusterState, service: &Service) -> v1::Service {
 
 /// The current spec, followed by the retained earlier specs, newest first.
 #[must_use]
-pub fn generations(state: &ClusterState, service: &Service) -> Vec<v1::ServiceGeneration> {
+pub fn generations(state: &ClusterState, scope: &ReadScope, service: &Service) -> Vec<v1::ServiceGeneration> {
     let mut held: Vec<_> = service.stored_generations().collect();
     held.sort_unstable_by(|one, next| next.cmp(one));
     let wanted = |generation| {
@@ -113,7 +120,7 @@ pub fn generations(state: &ClusterState, service: &Service) -> Vec<v1::ServiceGe
             let origin = service.origins.iter().find(|origin| origin.generation == generation);
             Some(v1::ServiceGeneration {
                 generation: generation.0,
-                spec: Some(state.spec(service.id, generation)?.as_ref().into()),
+                spec: Some(service_spec(scope, state.spec(service.id, generation)?)),
                 instances: wanted(generation),
                 created_at: origin.map(|origin| timestamp_to_wire(origin.at)),
                 actor: origin.map(|origin| origin.actor.clone()).unwrap_or_default(),

@@ -9,6 +9,7 @@ use std::{
 
 use skein_common::{
     ServiceId,
+    access::ReadScope,
     service::{ServiceMode, ServiceSpec},
 };
 use skein_master_consensus::store::ChangeBatch;
@@ -28,6 +29,7 @@ pub struct ServiceTopic {
     pub service: String,
     pub labels: HashMap<String, String>,
     pub include_status: bool,
+    pub scope: ReadScope,
 }
 
 /// An empty value matches every value of the label.
@@ -83,13 +85,13 @@ impl Topic for ServiceTopic {
 
     fn snapshot<'a>(&'a self, state: &'a ClusterState) -> SnapshotObjects<'a, Self::Message> {
         let matching = state.services().filter(|service| self.is_wanted(service));
-        Box::new(matching.map(|service| view::service(state, service)))
+        Box::new(matching.map(|service| view::service(state, &self.scope, service)))
     }
 
     fn changes(&self, state: &ClusterState, batch: &ChangeBatch) -> Vec<v1::ServiceChange> {
         let change = |service: &Service, is_gone| v1::ServiceChange {
             r#type: change_type(is_gone),
-            service: Some(view::service(state, service)),
+            service: Some(view::service(state, &self.scope, service)),
         };
         let changed = batch.changes.iter().filter_map(|one| match one {
             // Report it as deleted if its labels no longer match, because they may have matched before.
@@ -115,7 +117,7 @@ mod tests {
 
     fn topic(include_status: bool, labels: &[(&str, &str)]) -> ServiceTopic {
         let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        ServiceTopic { service: String::new(), labels, include_status }
+        ServiceTopic { service: String::new(), labels, include_status, scope: ReadScope::default() }
     }
 
     /// What the watch reports for a command: the type of each change, and whether the service is healthy.

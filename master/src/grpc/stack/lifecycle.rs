@@ -19,7 +19,7 @@ use skein_proto::{convert::duration_from_wire, v1};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
-    blocking,
+    blocking, current_call,
     grpc::{
         Api,
         request::{read, write::RequestValidator},
@@ -151,7 +151,8 @@ impl Api {
             StackAction::Remove(_) => service.deleting,
         });
         services.sort_by(|one, next| one.spec.name.cmp(&next.spec.name));
-        Ok(services.iter().map(|service| response::view::service(&written.state, service)).collect())
+        let scope = current_call::scope();
+        Ok(services.iter().map(|service| response::view::service(&written.state, &scope, service)).collect())
     }
 
     pub(super) async fn stack_progress(

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_common::{ServiceId, Timestamp};
+use skein_common::{
+    ServiceId, Timestamp,
+    access::{ReadScope, credential::REDACTED},
+};
 use skein_compose::stack::{image_pins::pinned_name, stored_file};
 use skein_master_planner::deployments::{ProgressState, ServiceProgress, failures, is_stranded, progress};
 use skein_master_state::{
@@ -15,6 +18,8 @@ use skein_proto::{
     convert::{duration_to_wire, timestamp_to_wire},
     v1,
 };
+
+use crate::grpc::response::view::service_spec;
 
 /// What the state records.
 pub(super) fn deployment(deployment: &Deployment) -> v1::Deployment {
@@ -91,11 +96,12 @@ fn service(service: &DeployedService) -> v1::DeployedService {
     }
 }
 
+/// Includes the definition if there is a `reader` for it.
 pub(super) fn details(
     state: &ClusterState,
     recorded: &Deployment,
     now: Timestamp,
-    include_definition: bool,
+    reader: Option<&ReadScope>,
 ) -> v1::GetDeploymentResponse {
     let mut shown = deployment(recorded);
     let is_current = recorded.is_in_progress() || state.is_latest(recorded);
@@ -117,28 +123,33 @@ pub(super) fn details(
         }
     }
     let added_services =
-        if include_definition { add_definition(state, recorded, &mut shown) } else { Vec::new() };
+        reader.map(|scope| add_definition(state, scope, recorded, &mut shown)).unwrap_or_default();
     v1::GetDeploymentResponse { deployment: Some(shown), added_services }
 }
 
 /// Returns the services that the deployment does not record.
 fn add_definition(
     state: &ClusterState,
+    scope: &ReadScope,
     recorded: &Deployment,
     shown: &mut v1::Deployment,
 ) -> Vec<v1::ServiceSpec> {
     shown.compose_file = stored_file::of_deployment(state, recorded);
+    if !shown.compose_file.is_empty() && !scope.shows_values(&recorded.stack) {
+        REDACTED.clone_into(&mut shown.compose_file);
+    }
     for (DeployedService { spec, .. }, service) in recorded.services.iter().zip(&mut shown.services) {
         let current = state.service_by_name(&spec.name).filter(|one| !one.deleting);
         let current = current.map(|one| state.declared_spec(one, one.generation));
-        service.spec = Some((&definition(spec)).into());
+        service.spec = Some(service_spec(scope, &definition(spec)));
         let may_expire = spec.job.ttl_after_finished.is_some() && spec.schedule.is_none();
         service.has_drifted = current.as_ref().map_or(!may_expire, |one| !is_same_definition(one, spec));
-        service.current_spec = current.filter(|_| service.has_drifted).map(|one| (&definition(&one)).into());
+        service.current_spec =
+            current.filter(|_| service.has_drifted).map(|one| service_spec(scope, &definition(&one)));
     }
     let known: BTreeSet<_> = recorded.services.iter().map(|one| &one.spec.name).collect();
     let added = state.services_of_stack(&recorded.stack).filter(|one| !known.contains(&one.spec.name));
-    added.map(|one| (&definition(&state.declared_spec(one, one.generation))).into()).collect()
+    added.map(|one| service_spec(scope, &definition(&state.declared_spec(one, one.generation)))).collect()
 }
 
 fn readiness(progress: &ServiceProgress) -> v1::Readiness {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap_complete::ArgValueCompleter;
 use serde_json::{Value, json};
+use skein_common::access::credential::REDACTED;
 use skein_output::{self as output, OutputFormat, text::printable};
 use skein_proto::v1::{Deployment, RollBackStackRequest, ServiceSpec};
 
@@ -223,6 +224,12 @@ pub async fn export(app: &App, args: &ExportArgs) -> Result<(), Failure> {
         return Err(Failure::Failed(format!(
             "deployment {number} of stack {stack} has no Compose file, because it consists only of specs\n\
              next: skein stack services {stack} -o yaml"
+        )));
+    }
+    if deployment.compose_file == REDACTED {
+        return Err(Failure::Failed(format!(
+            "only users who may change stack {0} can read its Compose file\nnext: skein stack services {0} -o yaml",
+            args.name
         )));
     }
     if args.deployment.is_none() {
