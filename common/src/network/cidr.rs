@@ -7,6 +7,8 @@ use std::{fmt, net::IpAddr, str::FromStr};
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::Ipv4Network;
+
 /// An IP address range without host bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Cidr(IpNet);
@@ -24,6 +26,30 @@ impl Cidr {
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
+    }
+
+    /// Whether every address of `other` is in this range.
+    #[must_use]
+    pub fn includes(&self, other: &Self) -> bool {
+        self.0.contains(&other.0)
+    }
+
+    /// What remains of this range without the `holes`. A range within a hole stays whole, as does that of all addresses.
+    #[must_use]
+    pub fn without(self, holes: &[Ipv4Network]) -> Vec<Self> {
+        let holes = holes.iter().filter_map(|hole| IpNet::new(hole.base().into(), hole.prefix()).ok());
+        if self.0.prefix_len() == 0 || holes.clone().any(|hole| hole.contains(&self.0)) {
+            return vec![self];
+        }
+        let (mut undecided, mut rest) = (vec![self.0], Vec::new());
+        while let Some(range) = undecided.pop() {
+            match holes.clone().find(|hole| range.contains(hole)) {
+                None => rest.push(Self(range)),
+                Some(hole) if hole == range => {}
+                Some(_) => undecided.extend(range.subnets(range.prefix_len() + 1).into_iter().flatten()),
+            }
+        }
+        rest
     }
 }
 
@@ -64,6 +90,15 @@ impl<'de> Deserialize<'de> for Cidr {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn adjacent_holes_are_both_cut_out() {
+        let holes = ["10.0.0.0/10", "10.64.0.0/10"].map(|hole| hole.parse().unwrap());
+        let rest = |range: &str| range.parse::<Cidr>().unwrap().without(&holes);
+        assert_eq!(rest("10.0.0.0/8"), ["10.128.0.0/9".parse().unwrap()]);
+        assert_eq!(rest("10.0.0.0/9"), []);
+        assert_eq!(rest("fd00::/8"), ["fd00::/8".parse().unwrap()]);
+    }
 
     #[test]
     fn ranges_contain_exactly_their_addresses() {

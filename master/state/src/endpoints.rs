@@ -59,6 +59,9 @@ impl ClusterState {
         for spec in &earlier {
             self.keep_access_rules(spec, &mut routes);
         }
+        for route in &mut routes {
+            self.exclude_containers(&mut route.rules.allow_from);
+        }
         // On a routed network, the kernel delivers to fallbacks instead.
         let needs_fallbacks =
             serving.is_empty() && !service.spec.networking.routed && !service.spec.is_proxied();

@@ -142,8 +142,13 @@ pub fn touched<'a>(
                 touched.extend(state.instances_on(node.id).map(|instance| instance.service));
             }
             StateChange::Settings(_) => {
-                let with_routes = state.services().filter(|one| !one.spec.routes.is_empty());
-                touched.extend(with_routes.map(|one| one.id).chain(state.acme_entries()));
+                let affected = state.services().filter(|one| {
+                    let balance = &one.spec.balance;
+                    !(one.spec.routes.is_empty()
+                        && balance.proxy_from.is_empty()
+                        && balance.forwarded_from.is_empty())
+                });
+                touched.extend(affected.map(|one| one.id).chain(state.acme_entries()));
             }
             // Nothing else shows that a secret was set, or that unchanged services claim their ports again.
             StateChange::Event(event) if may_change_files(&event.reason) => {

@@ -10,17 +10,16 @@ use std::{
 
 use skein_common::{
     ServiceId,
+    cluster::NetworkMode,
     endpoint::BalancedPort,
-    service::{BalancePolicy, PortAddress, Route, RouteAuth, RouteRules, ServiceSpec},
+    network::cidr::Cidr,
+    service::{BalancePolicy, PortAddress, RANGE_WITHOUT_CLIENTS, Route, RouteAuth, RouteRules, ServiceSpec},
 };
 
 use crate::{
     state::{ClusterState, Service},
     workloads::handovers::{Frontend, Handover},
 };
-
-/// An allow list with only this range denies every client. An empty list would admit all.
-const RANGE_WITHOUT_CLIENTS: &str = "0.0.0.0/32";
 
 impl ClusterState {
     /// The specs of the earlier generations that still run, latest first.
@@ -61,8 +60,23 @@ impl ClusterState {
         if ports.iter().any(|one| one.address != policy.address_of(one.protocol, one.port)) {
             policy.set_addresses(ports);
         }
-
+        self.exclude_containers(&mut policy.proxy_from);
+        self.exclude_containers(&mut policy.forwarded_from);
         policy
+    }
+
+    /// Cuts the cluster's own address ranges out of wider ones. Whoever lists `10.0.0.0/8` means their own network, and
+    /// not the containers of all stacks.
+    pub(super) fn exclude_containers(&self, ranges: &mut Vec<Cidr>) {
+        if ranges.is_empty() || self.network_mode() == NetworkMode::HostPorts {
+            return;
+        }
+        let config = &self.settings.config.networking;
+        let own = [config.instance_addresses(), &[config.service_addresses()]].concat();
+        *ranges = ranges.iter().flat_map(|range| range.without(&own)).collect();
+        if ranges.is_empty() {
+            ranges.extend(RANGE_WITHOUT_CLIENTS.parse::<Cidr>());
+        }
     }
 
     /// Replaces an address at which a port would receive the traffic of other services or of the node's own daemons.

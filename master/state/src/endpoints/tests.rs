@@ -37,6 +37,36 @@ fn first(cluster: &Cluster, service: ServiceId) -> Vec<String> {
 }
 
 #[test]
+fn containers_match_only_a_range_that_names_them() {
+    let (lan, container) = (["10.0.0.1", "10.247.255.255", "10.252.0.0"], "10.251.0.7");
+    for (is_routed, range, matches_lan, matches_container) in [
+        (true, "10.0.0.0/8", true, false),
+        (true, "10.248.0.0/14", false, true),
+        (true, "10.251.0.0/24", false, true),
+        (true, "0.0.0.0/0", true, true),
+        (false, "10.0.0.0/8", true, true),
+    ] {
+        let mut cluster = if is_routed { Cluster::routed(1) } else { Cluster::new(1) };
+        let mut spec = publishing(replicated("web", 1), 80, PortPublishing::Ingress { port: None });
+        let mut route = skein_common::service::Route::new("a.example", "/", 80);
+        route.rules.allow_from = vec![range.parse().unwrap()];
+        spec.balance.proxy_from.clone_from(&route.rules.allow_from);
+        spec.balance.forwarded_from.clone_from(&route.rules.allow_from);
+        spec.routes.push(route);
+        let web = cluster.create(spec);
+        let ServiceEndpoints { policy, routes, .. } = told(&cluster, web);
+        for ranges in [&policy.proxy_from, &policy.forwarded_from, &routes[0].rules.allow_from] {
+            let matches = |address: &str| ranges.iter().any(|range| range.contains(address.parse().unwrap()));
+            assert_eq!(
+                (lan.map(matches), matches(container)),
+                ([matches_lan; 3], matches_container),
+                "{range}"
+            );
+        }
+    }
+}
+
+#[test]
 fn only_ready_instances_are_endpoints() {
     let (mut cluster, web) = cluster(2);
     assert_eq!(first(&cluster, web), Vec::<String>::new());
