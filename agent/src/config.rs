@@ -12,7 +12,7 @@ use std::{
     ffi::OsString,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     num::NonZeroUsize,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -85,7 +85,7 @@ enum AgentSubcommand {
     /// Pass a network namespace to the agent (started by skein-probe.socket).
     #[command(hide = true)]
     ProbeNamespace,
-    /// Serve as Docker's network driver, which routed networks need. Requires root; the package starts it automatically.
+    /// Serve as Docker's network driver, which routed networks need. Requires root; starts automatically when needed.
     #[command(after_help = "Example:\n  skein-agent network-driver")]
     NetworkDriver,
     /// Resume the containers that a killed agent had paused for a backup (run by skein-agent.service).
@@ -365,9 +365,8 @@ impl RawAgentSettings {
             return Err(ConfigError::Invalid(wrong));
         };
         let machine = Some(self.machine());
-        let behind_nat = self.behind_nat.unwrap_or_default();
         let agent = AgentConfig {
-            network: Some(NetworkConfig { data_dir: data_dir.clone(), address: address.clone(), behind_nat }),
+            network: Some(network_config(&data_dir, &address, self.behind_nat)),
             name,
             masters,
             join,
@@ -527,6 +526,17 @@ fn check_address(text: &str, wrong: &mut Vec<String>) -> String {
         ));
     }
     text.to_owned()
+}
+
+fn network_config(data_dir: &Path, address: &str, behind_nat: Option<bool>) -> NetworkConfig {
+    // The package's unit comes with `skein-network.socket`.
+    let is_unit = skein_os::systemd::ServiceManager::of_process().is_some();
+    NetworkConfig {
+        data_dir: data_dir.to_owned(),
+        address: address.to_owned(),
+        behind_nat: behind_nat.unwrap_or_default(),
+        driver_program: std::env::current_exe().ok().filter(|_| !is_unit),
+    }
 }
 
 /// Returns the path of another binary from the same package.

@@ -187,7 +187,7 @@ struct Settings {
     #[arg(long, env = "SKEIN_MASTER_NEW", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new(), value_name = "BOOL")]
     new: Option<bool>,
     /// How the instances of a new cluster are connected. To change an existing cluster, use skein network switch
-    /// [default: host-ports]
+    /// [default: routed if root starts a secured cluster, otherwise host-ports]
     #[arg(long, env = "SKEIN_MASTER_NETWORK_MODE", value_enum, value_name = "MODE")]
     network_mode: Option<InitialNetworkMode>,
     /// Join an existing cluster, using the value printed by skein cluster join-token master
@@ -361,8 +361,8 @@ impl Settings {
         }
         let names = self.api_names.iter().flat_map(|names| names.split(',')).map(str::trim);
         master.api_names = names.filter(|name| !name.is_empty()).map(str::to_owned).collect();
+        master.forms_routed = self.forms_routed(&joining);
         (master.cluster_key, master.join) = (joining.key, joining.join);
-        master.forms_routed = self.network_mode == Some(InitialNetworkMode::Routed);
         master.timing = self.check_timing(&mut wrong);
         master.backup = self.check_backup(&mut wrong);
         master.liveness.down_after = self.check_down_after(master.liveness.down_after, &mut wrong);
@@ -439,6 +439,12 @@ impl Settings {
             );
         }
         JoinSettings { key: KeySource { file, create, unlock }, join }
+    }
+
+    /// Routed networks need agents that run as root, which a master of another user cannot expect.
+    fn forms_routed(&self, joining: &JoinSettings) -> bool {
+        let by_default = || self.is_secured(joining) && rustix::process::geteuid().is_root();
+        self.network_mode.map_or_else(by_default, |mode| mode == InitialNetworkMode::Routed)
     }
 
     fn is_secured(&self, joining: &JoinSettings) -> bool {
@@ -606,6 +612,14 @@ mod tests {
         assert_eq!(config.master.cluster_address.to_string(), DEFAULT_CLUSTER);
         assert_eq!(config.master.timing, RaftTiming::default());
         assert_eq!(config.log_format, LogFormat::Text);
+    }
+
+    #[test]
+    fn root_creates_a_routed_cluster_by_default() {
+        let is_routed = |flags: &[&str]| parse(&[FINE, flags].concat()).unwrap().master.forms_routed;
+        assert_eq!(is_routed(&["--new"]), rustix::process::geteuid().is_root());
+        assert!(!is_routed(&["--new", "--network-mode", "host-ports"]));
+        assert!(!is_routed(&["--initial-masters", "m1=127.0.0.1:7071"]), "it is a plaintext cluster");
     }
 
     #[test]

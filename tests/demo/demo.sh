@@ -106,7 +106,8 @@ start_master() {
     launch "$name" "$bin/skein-master" run --name "$name" --data-dir "$home/$name" \
         --api-address "$(api_address "$name")" --cluster-address "$(cluster_address "$name")" \
         --initial-masters "$(IFS=,; echo "${peers[*]}")" --cluster-key-file "$home/cluster.key" \
-        --socket "$home/$name.sock" --provider-dir "$root/examples/pools" --autoscale-period 1s
+        --socket "$home/$name.sock" --provider-dir "$root/examples/pools" --autoscale-period 1s \
+        --network-mode host-ports
 }
 
 start_agent() {

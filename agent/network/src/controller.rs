@@ -9,8 +9,9 @@ use std::{
     fs::File,
     io,
     net::{IpAddr, Ipv4Addr, UdpSocket},
-    os::unix::{fs::OpenOptionsExt as _, net::UnixStream},
+    os::unix::{fs::OpenOptionsExt as _, net::UnixStream, process::CommandExt as _},
     path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -53,6 +54,8 @@ pub struct NetworkConfig {
     /// The node's advertised address or host name.
     pub address: String,
     pub behind_nat: bool,
+    /// The binary to start if the network driver is missing; `None` = a service manager does that.
+    pub driver_program: Option<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -74,6 +77,8 @@ pub struct NetworkController {
     reassigned: BTreeSet<Ipv4Addr>,
     /// The lock keeps a second agent on this machine from using the same table and tunnel.
     running: Option<(DataPath, File)>,
+    /// The network driver, if this process has started it.
+    driver: Option<Child>,
     pub(crate) published: Arc<NetworkView>,
     mtu: u16,
     failing_since: Option<Instant>,
@@ -106,6 +111,7 @@ impl NetworkController {
             is_stale: true,
             reassigned: BTreeSet::new(),
             running: None,
+            driver: None,
             published: Arc::new(saved.view.clone()),
             mtu: route_mtu(NodePlan::new(&saved.view, node, &facts).as_ref()),
             failing_since: None,
@@ -202,7 +208,22 @@ impl NetworkController {
         self.facts = facts;
     }
 
+    /// The driver outlives the agent, because Docker needs it for as long as containers run.
+    fn start_missing_driver(&mut self) -> io::Result<()> {
+        let is_needed = self.saved.view.settings.is_some() && rustix::process::geteuid().is_root();
+        let Some(program) = self.config.driver_program.as_ref().filter(|_| is_needed) else { return Ok(()) };
+        let is_running = self.driver.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
+        if !is_running && UnixStream::connect(driver::SOCKET).is_err() {
+            let mut command = Command::new(program);
+            command.arg("network-driver").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+            self.driver =
+                Some(command.process_group(0).spawn().map_err(failed_to("start the network driver"))?);
+        }
+        Ok(())
+    }
+
     fn converge(&mut self) -> io::Result<()> {
+        let started = self.start_missing_driver();
         let own = self.saved.view.peers.get(&self.node);
         if own.map_or(Ok(false), |own| self.saved.keys.follow(own))? {
             self.save_at = Some(Instant::now());
@@ -210,7 +231,7 @@ impl NetworkController {
         let updated = if self.is_stale { self.update_table() } else { Ok(()) };
         let maintained =
             self.running.as_mut().map_or(Ok(()), |(path, _)| path.maintain(&self.saved.keys.current));
-        updated.and(maintained).and_then(|()| check_installation())
+        started.and(updated).and(maintained).and_then(|()| check_installation())
     }
 
     fn update_table(&mut self) -> io::Result<()> {

@@ -63,6 +63,7 @@ export class Cluster {
         `--api-address=${this.addresses[index]}`,
         `--cluster-address=${peers[index]}`,
         `--initial-masters=${names.map((name, index) => `${name}=${peers[index]}`).join()}`,
+        '--network-mode=host-ports',
         '--autoscale-period=2s',
         '--election-timeout=2s',
         '--node-down-after=60s',

@@ -159,7 +159,7 @@ async fn a_locked_master_leaves_no_core_dump() -> Result<()> {
     let (api, cluster, directory) =
         (ReservedPort::reserve()?, ReservedPort::reserve()?, folder.path().display());
     let arguments = format!(
-        "run --new --name m1 --data-dir {directory}/m1 --socket {directory}/m1.sock \
+        "run --new --network-mode host-ports --name m1 --data-dir {directory}/m1 --socket {directory}/m1.sock \
          --api-address {api} --cluster-address {cluster}"
     );
     let arguments = arguments.split(' ').map(str::to_owned).collect();

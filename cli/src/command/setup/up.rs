@@ -230,16 +230,13 @@ fn role(joins: bool, folder: &Path) -> Result<MachineRole, Failure> {
 async fn check_machine(
     terminal: &Terminal,
     environment: &BTreeMap<String, String>,
-    args: &UpArgs,
     folder: &Path,
 ) -> Result<(), Failure> {
     let mut host = Installation::unpackaged(environment)?;
     host.agent.settings.set("data-dir", folder.join("agent").display().to_string());
     let results = checks::unpackaged(&host).await.unwrap_or_else(|docker| vec![docker]);
     for result in results.into_iter().chain(checks::privileges()) {
-        // A cluster that this command creates has no routed network.
-        let applies = result.check != "network" || args.join.is_some();
-        if applies && result.status == CheckStatus::Warning {
+        if result.status == CheckStatus::Warning {
             terminal.print_stderr(&result.to_string());
         }
     }
@@ -258,7 +255,7 @@ pub async fn up(
     let folder = folder(args.data_dir.as_ref(), environment)?;
     let _lock = lock(&folder)?;
     let role = role(args.join.is_some(), &folder)?;
-    Box::pin(check_machine(terminal, environment, args, &folder)).await?;
+    Box::pin(check_machine(terminal, environment, &folder)).await?;
     binaries::build(terminal, environment).await?;
     let [master, agent] = [MASTER, AGENT].map(|program| Daemon { program, folder: &folder });
     let socket = folder.join("master.sock");

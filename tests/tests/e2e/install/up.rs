@@ -16,6 +16,7 @@ pub async fn up_starts_a_secured_cluster_and_down_stops_it() -> Result<()> {
     }
     let nodes = skein("node ls").await?;
     ensure!(nodes.contains("ready"), "{nodes}");
+    machine.run("until ip address show lo | grep -q skein-routed; do sleep 0.2; done").await?;
     ensure!(skein("cluster secure").await?.contains("only encrypted"), "it is not secured");
     ensure!(skein("down").await?.contains("stopped"), "the processes were not running");
     ensure!(

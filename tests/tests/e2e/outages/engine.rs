@@ -98,7 +98,9 @@ pub async fn services_run_with_another_data_root_systemd_cgroups_and_ipv6() -> R
     )?;
     machine.run("systemctl restart docker").await?;
     machine.load_images("sample").await?;
-    machine.run(&format!("skein up --address {}", machine.address())).await?;
+    machine
+        .run(&format!("SKEIN_MASTER_NETWORK_MODE=host-ports skein up --address {}", machine.address()))
+        .await?;
     deploy(&machine, "skein").await?;
 
     let cgroups =
