@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use skein_common::cluster::VolumeBackupConfig;
 use skein_proto::v1::ReplaceClusterKeyResponse;
 
 use crate::{app::App, command::resources::secret::read_secret_input, failure::Failure};
@@ -56,6 +57,14 @@ pub async fn rotate(app: &App) -> Result<(), Failure> {
     app.terminal.note(
         "next: if you keep a copy of cluster.key, replace it; the new key can also decrypt old backups",
     );
+    let config = app.api.cluster_config().await.ok().and_then(|known| known.effective?.volume_backups);
+    let is_outside = |location: &String| !location.is_empty() && location != VolumeBackupConfig::IN_CLUSTER;
+    if let Some(location) = config.map(|backups| backups.location).filter(is_outside) {
+        app.terminal.note(&format!(
+            "next: give the volume backups in {location} a new password and location, because the old key can \
+             read their password from earlier backups of the state; see docs/recover/keys.md"
+        ));
+    }
     Ok(())
 }
 
