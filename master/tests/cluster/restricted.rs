@@ -5,6 +5,7 @@
 
 mod client;
 mod fixture;
+mod values;
 
 use futures_util::future::join_all;
 use prost_reflect::MethodDescriptor;

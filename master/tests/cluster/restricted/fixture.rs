@@ -46,6 +46,8 @@ pub struct Tenant {
 
 pub const OWN: Tenant = Tenant { stack: "shop", word: "catalog", port: 8001 };
 pub const FOREIGN: Tenant = Tenant { stack: "treasury", word: "classified", port: 8002 };
+/// Not deployed by the fixture.
+pub const VAULT: Tenant = Tenant { stack: "vault", word: "safe", port: 8003 };
 
 const COMPOSE: &str = "
 services:
