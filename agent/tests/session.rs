@@ -278,7 +278,7 @@ async fn malformed_message_closes_only_the_session() {
     session.set(vec![assignment(1, DesiredState::Run)]).await;
     session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     let broken = v1::Assignment { instance_id: "no id".to_owned(), ..v1::Assignment::default() };
-    let set = v1::AssignmentSet { term: 1, generation: 99, assignments: vec![broken], more: false };
+    let set = v1::AssignmentSet { term: 1, generation: 99, assignments: vec![broken], ..Default::default() };
     for message in [None, Some(session_response::Message::Set(set))] {
         session.send(message).await;
         session.wait_ended().await;

@@ -15,6 +15,7 @@ pub mod config;
 pub mod endpoint;
 pub mod error;
 pub mod event;
+pub mod exposure;
 pub mod id;
 pub mod image;
 pub mod instance;

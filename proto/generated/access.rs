@@ -33,6 +33,7 @@
 ("/skein.v1.AutoscaleService/Explain", 2, false, false),
 ("/skein.v1.AutoscaleService/ListDecisions", 2, false, false),
 ("/skein.v1.AutoscaleService/Status", 2, false, false),
+("/skein.v1.BackupService/ConfirmTokens", 5, false, false),
 ("/skein.v1.BackupService/FinishRecovery", 5, false, false),
 ("/skein.v1.BackupService/GetBackupKey", 5, false, true),
 ("/skein.v1.BackupService/GetRecovery", 5, false, false),

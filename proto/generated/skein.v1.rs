@@ -10001,7 +10001,8 @@ pub mod service_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ServiceService/UpdateService", request.into_request()).await
         }
-        /// Creates the service named in the spec, or updates it if it exists.
+        /// Creates the service named in the spec, or updates it if it exists. Removing a route's auth or allow_from rule, or
+        /// a port's address, requires an etag.
         pub async fn apply_service(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyServiceRequest>,
@@ -10178,7 +10179,8 @@ pub mod service_service_server {
             tonic::Response<super::UpdateServiceResponse>,
             tonic::Status,
         >;
-        /// Creates the service named in the spec, or updates it if it exists.
+        /// Creates the service named in the spec, or updates it if it exists. Removing a route's auth or allow_from rule, or
+        /// a port's address, requires an etag.
         async fn apply_service(
             &self,
             request: tonic::Request<super::ApplyServiceRequest>,
@@ -14785,6 +14787,10 @@ pub struct AssignmentSet {
     /// The set continues in the next AssignmentSet and takes effect when the last part arrives.
     #[prost(bool, tag = "4")]
     pub more: bool,
+    /// Only in the first part that an agent sends: the services whose routes or ports its load balancer serves, without
+    /// their instances. Unset if the load balancer knows no services.
+    #[prost(message, optional, tag = "5")]
+    pub served: ::core::option::Option<EndpointsUpdate>,
 }
 /// Changes since the previous generation.
 #[derive(Debug)]
@@ -17462,6 +17468,9 @@ pub struct GetRecoveryResponse {
     /// The differences. Instances that match the restored state are not listed.
     #[prost(message, repeated, tag = "2")]
     pub findings: ::prost::alloc::vec::Vec<RecoveryFinding>,
+    /// The number of restored tokens that are rejected until ConfirmTokens is called.
+    #[prost(uint32, tag = "3")]
+    pub suspended_tokens: u32,
 }
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -17470,6 +17479,21 @@ pub struct FinishRecoveryRequest {
     /// Finish even if some findings have needs_discard set.
     #[prost(bool, tag = "1")]
     pub discard: bool,
+    /// Finish even if some findings have the action RECOVERY_ACTION_REOPEN.
+    #[prost(bool, tag = "2")]
+    pub reopen: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ConfirmTokensRequest {}
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ConfirmTokensResponse {
+    /// The number of tokens that were suspended.
+    #[prost(uint32, tag = "1")]
+    pub confirmed: u32,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -17482,13 +17506,14 @@ pub struct FinishRecoveryResponse {
 /// A difference between the restored state and what is running.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoveryFinding {
-    /// Name of the instance, such as shop_web.2. Empty if the finding is about a node.
+    /// Name of the instance, such as shop_web.2, or of the service that would be reopened. Empty if the finding is about a
+    /// node.
     #[prost(string, tag = "1")]
     pub instance_name: ::prost::alloc::string::String,
-    /// ID of the instance. Empty if the finding is about a node.
+    /// ID of the instance. Empty if the finding is about a node or a service.
     #[prost(string, tag = "2")]
     pub instance_id: ::prost::alloc::string::String,
-    /// Name of the node.
+    /// Name of the node. Empty if the finding is about a service.
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
     /// The action that FinishRecovery takes.
@@ -17513,6 +17538,8 @@ pub enum RecoveryAction {
     Start = 3,
     /// The node has not connected, so the state of its instances is unknown.
     GiveUp = 4,
+    /// A route or published port of the service admits clients that the nodes now reject.
+    Reopen = 5,
 }
 impl RecoveryAction {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -17526,6 +17553,7 @@ impl RecoveryAction {
             Self::Remove => "RECOVERY_ACTION_REMOVE",
             Self::Start => "RECOVERY_ACTION_START",
             Self::GiveUp => "RECOVERY_ACTION_GIVE_UP",
+            Self::Reopen => "RECOVERY_ACTION_REOPEN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -17536,6 +17564,7 @@ impl RecoveryAction {
             "RECOVERY_ACTION_REMOVE" => Some(Self::Remove),
             "RECOVERY_ACTION_START" => Some(Self::Start),
             "RECOVERY_ACTION_GIVE_UP" => Some(Self::GiveUp),
+            "RECOVERY_ACTION_REOPEN" => Some(Self::Reopen),
             _ => None,
         }
     }
@@ -17683,8 +17712,8 @@ pub mod backup_service_client {
             crate::unary::call(&mut self.inner, "/skein.v1.BackupService/GetRecovery", request.into_request()).await
         }
         /// Adopts running containers and finishes the recovery. Has no effect if no recovery is in progress. Fails with
-        /// FAILED_PRECONDITION if a container would be lost, unless discard is set, and with UNAVAILABLE until all nodes that
-        /// are up have connected to a new leader.
+        /// FAILED_PRECONDITION if a container would be lost, unless discard is set, or if a route or port would admit more
+        /// clients, unless reopen is set. Fails with UNAVAILABLE until all nodes that are up have connected to a new leader.
         pub async fn finish_recovery(
             &mut self,
             request: impl tonic::IntoRequest<super::FinishRecoveryRequest>,
@@ -17693,6 +17722,17 @@ pub mod backup_service_client {
             tonic::Status,
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.BackupService/FinishRecovery", request.into_request()).await
+        }
+        /// Makes the tokens and console sessions of a restored state valid again, during or after the recovery. Only root on
+        /// a master may call it. Idempotent.
+        pub async fn confirm_tokens(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTokensResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.BackupService/ConfirmTokens", request.into_request()).await
         }
     }
 }
@@ -17747,13 +17787,22 @@ pub mod backup_service_server {
             tonic::Status,
         >;
         /// Adopts running containers and finishes the recovery. Has no effect if no recovery is in progress. Fails with
-        /// FAILED_PRECONDITION if a container would be lost, unless discard is set, and with UNAVAILABLE until all nodes that
-        /// are up have connected to a new leader.
+        /// FAILED_PRECONDITION if a container would be lost, unless discard is set, or if a route or port would admit more
+        /// clients, unless reopen is set. Fails with UNAVAILABLE until all nodes that are up have connected to a new leader.
         async fn finish_recovery(
             &self,
             request: tonic::Request<super::FinishRecoveryRequest>,
         ) -> std::result::Result<
             tonic::Response<super::FinishRecoveryResponse>,
+            tonic::Status,
+        >;
+        /// Makes the tokens and console sessions of a restored state valid again, during or after the recovery. Only root on
+        /// a master may call it. Idempotent.
+        async fn confirm_tokens(
+            &self,
+            request: tonic::Request<super::ConfirmTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTokensResponse>,
             tonic::Status,
         >;
     }
@@ -17901,6 +17950,9 @@ pub mod backup_service_server {
                 }
                 "/skein.v1.BackupService/FinishRecovery" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::finish_recovery(it, req)))
+                }
+                "/skein.v1.BackupService/ConfirmTokens" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::confirm_tokens(it, req)))
                 }
                 _ => {
                     Box::pin(async move {

@@ -224,7 +224,11 @@ pub(crate) async fn open<'a>(
         None => None,
     };
     let applied = AppliedReports::new(applied, parts.network.as_ref().map(NetworkHandle::progress));
-    let assigned = if welcome.wants_assignments { own_assignments(&parts.worker).await } else { Vec::new() };
+    let assigned = if welcome.wants_assignments {
+        own_assignments(&parts.worker, parts.balancer.as_ref()).await
+    } else {
+        Vec::new()
+    };
     // This leader has not received the latest sample.
     parts.usage.mark_changed();
     Ok(SessionLoop {
@@ -290,9 +294,13 @@ async fn reject_old_master(
     }
 }
 
-async fn own_assignments(worker: &WorkerHandle) -> Vec<v1::AssignmentSet> {
+async fn own_assignments(worker: &WorkerHandle, balancer: Option<&BalancerHandle>) -> Vec<v1::AssignmentSet> {
     let assignments = worker.assignments().await.iter().map(|one| v1::Assignment::from(&**one)).collect();
-    cut(v1::AssignmentSet { assignments, ..v1::AssignmentSet::default() })
+    let mut parts = cut(v1::AssignmentSet { assignments, ..v1::AssignmentSet::default() });
+    if let Some(first) = parts.first_mut() {
+        first.served = balancer.and_then(BalancerHandle::served);
+    }
+    parts
 }
 
 fn read_welcome(wire: v1::Welcome, cluster: ClusterId) -> Result<Welcome, InvalidMessage> {

@@ -12,12 +12,17 @@ impl TableRow for RecoveryFinding {
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
         let action = text::enum_word(self.action().as_str_name(), "RECOVERY_ACTION_").replace('-', " ");
-        let name = if self.instance_id.is_empty() { "(all)" } else { &self.instance_name };
+        let name = if self.instance_id.is_empty() && !self.node_name.is_empty() {
+            "(all)"
+        } else {
+            &self.instance_name
+        };
         vec![name.to_owned(), self.node_name.clone(), action, self.instance_id.clone(), self.reason.clone()]
     }
 
     fn name(&self) -> String {
-        if self.instance_id.is_empty() { self.node_name.clone() } else { self.instance_name.clone() }
+        let is_node = self.instance_id.is_empty() && !self.node_name.is_empty();
+        if is_node { self.node_name.clone() } else { self.instance_name.clone() }
     }
 
     fn json(&self) -> Value {

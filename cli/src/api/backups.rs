@@ -2,8 +2,9 @@
 
 use skein_master_backup::FileKey;
 use skein_proto::v1::{
-    FinishRecoveryRequest, GetBackupKeyRequest, GetRecoveryRequest, GetRecoveryResponse, ListBackupsRequest,
-    ListBackupsResponse, RecoveryFinding, SaveBackupRequest, SaveBackupResponse,
+    ConfirmTokensRequest, FinishRecoveryRequest, GetBackupKeyRequest, GetRecoveryRequest,
+    GetRecoveryResponse, ListBackupsRequest, ListBackupsResponse, RecoveryFinding, SaveBackupRequest,
+    SaveBackupResponse,
 };
 use tonic::Streaming;
 
@@ -36,8 +37,17 @@ impl ApiClient {
     }
 
     /// Finishes the recovery and returns the actions taken. Idempotent.
-    pub async fn finish_recovery(&self, discard: bool) -> Result<Vec<RecoveryFinding>, Failure> {
-        let request = FinishRecoveryRequest { discard };
+    pub async fn finish_recovery(
+        &self,
+        discard: bool,
+        reopen: bool,
+    ) -> Result<Vec<RecoveryFinding>, Failure> {
+        let request = FinishRecoveryRequest { discard, reopen };
         Ok(call!(self, RetrySafety::Write, backups.finish_recovery(request))?.findings)
+    }
+
+    /// Makes the tokens of a restored state valid again, and returns their number. Idempotent.
+    pub async fn confirm_tokens(&self) -> Result<u32, Failure> {
+        Ok(call!(self, RetrySafety::Write, backups.confirm_tokens(ConfirmTokensRequest {}))?.confirmed)
     }
 }

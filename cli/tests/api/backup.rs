@@ -72,6 +72,14 @@ impl BackupService for FakeMasterServer {
         let findings = self.call("finish_recovery", request.into_inner().discard)?.recovery.findings.clone();
         Ok(Response::new(v1::FinishRecoveryResponse { findings }))
     }
+
+    async fn confirm_tokens(
+        &self,
+        _: Request<v1::ConfirmTokensRequest>,
+    ) -> Result<Response<v1::ConfirmTokensResponse>, Status> {
+        let confirmed = self.call("confirm_tokens", "")?.recovery.suspended_tokens;
+        Ok(Response::new(v1::ConfirmTokensResponse { confirmed }))
+    }
 }
 
 /// Always the same key.
@@ -269,6 +277,7 @@ async fn a_recovery_is_shown_and_finished() {
     world.lock().unwrap().recovery = v1::GetRecoveryResponse {
         backup_created_at: Some(prost_types::Timestamp { seconds: 1_700_000_000, nanos: 0 }),
         findings: vec![finding, absent],
+        suspended_tokens: 2,
     };
     let ended = run(Path::new("/"), &a, "recovery ls").await;
     let rows: Vec<Vec<&str>> = ended.out.lines().map(|line| line.split_whitespace().collect()).collect();
@@ -278,4 +287,7 @@ async fn a_recovery_is_shown_and_finished() {
     let ended = run(Path::new("/"), &a, "recovery finish --discard").await;
     assert_eq!(ended.out, "Recovery finished: 1 instance adopted, 0 removed, 0 restarted.\n");
     assert_eq!(world.lock().unwrap().keys("finish_recovery"), ["false", "true"]);
+    assert!(ended.err.contains("skein recovery confirm"), "{ended:?}");
+    let ended = run(Path::new("/"), &a, "recovery confirm").await;
+    assert_eq!(ended.out, "2 tokens confirmed.\n");
 }

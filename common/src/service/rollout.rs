@@ -61,8 +61,12 @@ pub enum RolloutControl {
     Resume,
     /// Accepts the canaries and continues.
     Promote,
-    /// Rolls back to a stored generation; `None` = the previous one.
+    /// Rolls back to a stored generation, including its access rules; `None` = the previous one.
     Undo {
+        to: Option<Generation>,
+    },
+    /// Like `Undo`, but keeps the stricter access rules of both generations.
+    Revert {
         to: Option<Generation>,
     },
 }

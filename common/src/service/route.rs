@@ -179,7 +179,8 @@ impl ServiceSpec {
     }
 }
 
-/// Describes the access rules that requests no longer pass if the routes `after` replace those `before`.
+/// Describes the access rules that requests no longer pass if the routes `after` replace those `before`. Old logs
+/// replay with these texts in their events.
 pub fn lost_access_rules<'a>(
     before: impl IntoIterator<Item = &'a Route>,
     after: impl IntoIterator<Item = &'a Route> + Clone,

@@ -30,6 +30,7 @@ pub mod pushed_images;
 pub mod reachability;
 pub mod reboots;
 pub mod scheduler;
+pub mod service_rollback;
 pub mod spec_warnings;
 pub mod storage_admission;
 #[cfg(any(test, feature = "testing"))]

@@ -130,9 +130,9 @@ impl fmt::Display for RestoreSummary {
         writeln!(f, "  skein recovery finish")?;
         writeln!(
             f,
-            "warning: users, tokens and permissions that were revoked after the backup are valid again."
+            "Its tokens are suspended. As root on this machine, review skein user ls and skein token ls, then run:"
         )?;
-        writeln!(f, "Review them first, with skein user ls and skein token ls.")?;
+        writeln!(f, "  skein recovery confirm")?;
         write_rejoin_instructions(f, &self.others)
     }
 }
@@ -166,6 +166,7 @@ pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<RestoreSummary,
             index: header.revision.0,
             state,
             first,
+            suspends_tokens: true,
         };
         let add = |new: &Path| {
             if let Some(key) = &key {

@@ -122,6 +122,13 @@ impl BackupService for Api {
     ) -> RpcResult<v1::FinishRecoveryResponse> {
         self.end_recovery(&request).await
     }
+
+    async fn confirm_tokens(
+        &self,
+        _: Request<v1::ConfirmTokensRequest>,
+    ) -> RpcResult<v1::ConfirmTokensResponse> {
+        Ok(Response::new(v1::ConfirmTokensResponse { confirmed: self.end_token_suspension().await? }))
+    }
 }
 
 /// Returns the backups, or why they cannot be read.

@@ -9,7 +9,7 @@ use skein_common::{InstanceId, Revision, ServiceId, service::ServiceSpec};
 use skein_master_consensus::store::Store;
 use skein_master_planner::{
     address_warnings::address_warnings, data_warnings::data_warnings, network_warnings::network_warnings,
-    spec_warnings::spec_warnings, storage_admission::StorageIntent,
+    service_rollback, spec_warnings::spec_warnings, storage_admission::StorageIntent,
 };
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::foreign_name_warnings,
@@ -24,7 +24,7 @@ use super::{
     request::{
         decode, read, reserved,
         reset_fields::reset_fields,
-        update::check_rules_are_kept,
+        update::{check_blind_write, check_rules_are_kept},
         write::{MAX_TURNS, WriteOptions, WriteResult},
     },
     response::{page::PageRequest, view},
@@ -111,6 +111,12 @@ impl ServiceService for Api {
         write.accepts_storage_change = accepts;
         let id = write.service_id(&self.store, &reference).await?;
         let before = read::snapshot(&self.store).service(id).cloned();
+        if let (Some(before), decode::ObjectUpdate::Whole(spec)) = (&before, &change)
+            && is_blind
+            && write.original_outcome(&self.store.snapshot()).is_none()
+        {
+            check_blind_write(&before.spec, spec).map_err(CallError::from)?;
+        }
         let (spec, written) = self.change_service(id, change, expected, &write).await?;
         let mut warnings = write_warnings(&self.store, &written, &spec);
         warnings
@@ -139,18 +145,17 @@ impl ServiceService for Api {
             if expected.is_some() { self.linearizable_state().await? } else { read::snapshot(&self.store) };
         let is_retry = write.original_outcome(&self.store.snapshot()).is_some();
         let present = before.service_by_name(&spec.name).filter(|_| !is_retry);
-        let removal = match present.and_then(|one| check_rules_are_kept(&one.spec, &spec).err()) {
-            // Without an etag, the client has not read the spec, so it omits the rules on purpose.
-            Some(rejection) if expected.is_some() && !knows_rules => {
-                return Err(CallError::from(rejection).into());
+        match (present, expected) {
+            (Some(one), None) => check_blind_write(&one.spec, &spec).map_err(CallError::from)?,
+            (Some(one), Some(_)) if !knows_rules => {
+                check_rules_are_kept(&one.spec, &spec).map_err(CallError::from)?
             }
-            Some(_) => Some("spec.routes: this removes auth and allow_from from all routes".to_owned()),
-            None => None,
-        };
+            _ => {}
+        }
         let written = apply(self, &spec, expected, &write).await?;
         let service = shown(&written)?;
         let result = apply_result(&service, written.revision).into();
-        let warnings = removal.into_iter().chain(write_warnings(&self.store, &written, &spec)).collect();
+        let warnings = write_warnings(&self.store, &written, &spec);
         Ok(Response::new(v1::ApplyServiceResponse { service: Some(service), result, warnings }))
     }
 
@@ -187,6 +192,7 @@ impl ServiceService for Api {
         let (reference, control, expected, write) =
             decode::control_rollout(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
+        let control = service_rollback::control(&self.store.snapshot(), id, control);
         let written = self
             .run_with_storage(&write, CommandKind::ControlRollout { id, expected, control }, intent)
             .await?;

@@ -369,7 +369,7 @@ impl AccessCheck {
             }
             (None, _) => {}
         }
-        look().ok_or(AccessError::InvalidToken)
+        look().ok_or_else(|| AccessError::of_token(self.store.snapshot().access(), token, self.store.now()))
     }
 
     /// Looks something up after a linearizable read, because this master's state may be lagging.

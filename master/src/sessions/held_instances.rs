@@ -14,6 +14,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     InstanceId, NodeId,
+    exposure::Exposure,
     instance::{InstanceReport, ReportedStatus, assignment::Assignment},
 };
 use skein_master_state::recovery::HeldInstance;
@@ -34,6 +35,8 @@ struct HeldByNode {
     since: Instant,
     /// The agent has sent its current assignments.
     is_complete: bool,
+    /// What its balancer serves; `None` = unknown. Nodes with the same routes and ports share one value.
+    served: Option<Arc<Exposure>>,
 }
 
 impl HeldInstances {
@@ -45,7 +48,8 @@ impl HeldInstances {
     pub fn begin(&self, node: NodeId, reports: &[InstanceReport]) {
         let mut held = HeldInstanceMap::new();
         update(&mut held, node, reports);
-        self.lock().insert(node, HeldByNode { held, since: Instant::now(), is_complete: false });
+        self.lock()
+            .insert(node, HeldByNode { held, since: Instant::now(), is_complete: false, served: None });
     }
 
     /// Records changes that the agent reports.
@@ -53,6 +57,25 @@ impl HeldInstances {
         if let Some(known) = self.lock().get_mut(&node) {
             update(&mut known.held, node, reports);
         }
+    }
+
+    /// Records the routes and ports that the node's balancer serves.
+    pub fn serves(&self, node: NodeId, served: Exposure) {
+        let mut all = self.lock();
+        let same =
+            all.values().filter_map(|known| known.served.as_ref()).find(|other| ***other == served).cloned();
+        if let Some(known) = all.get_mut(&node) {
+            known.served = Some(same.unwrap_or_else(|| Arc::new(served)));
+        }
+    }
+
+    /// The distinct sets of routes and ports that nodes serve.
+    #[must_use]
+    pub fn served(&self) -> Vec<Arc<Exposure>> {
+        let mut served: Vec<_> = self.lock().values().filter_map(|known| known.served.clone()).collect();
+        served.sort_by_key(Arc::as_ptr);
+        served.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        served
     }
 
     /// Records the agent's current assignments.

@@ -14,6 +14,8 @@ use std::{
 use skein_common::{
     ClusterId, InstanceId, NodeId, Revision, SessionId,
     cluster::NetworkMode,
+    endpoint::EndpointsUpdate,
+    exposure::Exposure,
     instance::{
         InstanceReport, ReportedStatus,
         assignment::{Assignment, AssignmentUpdate},
@@ -321,6 +323,10 @@ impl<'a> Session<'a> {
                 let Some(whole) = self.assigned.take(part) else { return Ok(()) };
                 let assignments = whole.assignments.into_iter().map(Assignment::try_from);
                 let assignments = assignments.collect::<Result<Vec<_>, InvalidMessage>>()?;
+                if let Some(served) = whole.served.map(EndpointsUpdate::from) {
+                    let served = Exposure::of_endpoints(&served.services);
+                    self.context.dispatch.holdings.serves(self.entry.mailbox.node, served);
+                }
                 self.context.dispatch.holdings.assigned(self.entry.mailbox.node, assignments);
                 Ok(())
             }

@@ -1,5 +1,7 @@
 //! Authentication and role errors, and their reasons.
 
+use skein_common::{Timestamp, access::Digest};
+use skein_master_state::access::AccessState;
 use skein_proto::v1::Access;
 
 /// Why a call is denied before it reaches a handler.
@@ -12,6 +14,10 @@ pub enum AccessError {
     NoToken,
     #[error("the token is unknown, expired or revoked: log in again, or ask an admin for a new one")]
     InvalidToken,
+    #[error("{}", skein_master_state::access::TOKEN_SUSPENDED)]
+    SuspendedToken,
+    #[error("{caller} cannot confirm restored tokens: run skein recovery confirm as root on a master")]
+    NotRoot { caller: String },
     #[error("no leader has confirmed the token: retry, or run skein cluster status as root on a master")]
     Unconfirmed,
     #[error("the token was revoked, or its user was deleted")]
@@ -74,12 +80,18 @@ const fn role(access: Access) -> &'static str {
 }
 
 impl AccessError {
+    /// Why this token is not accepted.
+    #[must_use]
+    pub fn of_token(access: &AccessState, token: Digest, now: Timestamp) -> Self {
+        if access.is_suspended(token, now) { Self::SuspendedToken } else { Self::InvalidToken }
+    }
+
     /// The stable reason, for clients and the audit log.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
             Self::NoToken => "NO_TOKEN",
-            Self::InvalidToken => "INVALID_TOKEN",
+            Self::InvalidToken | Self::SuspendedToken => "INVALID_TOKEN",
             Self::Unconfirmed => "NO_LEADER",
             Self::Revoked | Self::PermissionsChanged => "REVOKED",
             Self::UnknownNode | Self::OtherName { .. } => "UNKNOWN_NODE",
@@ -88,7 +100,7 @@ impl AccessError {
             Self::KeyExpired => "KEY_EXPIRED",
             Self::OtherNode { .. } => "OTHER_NODE",
             Self::NotEncrypted | Self::CallNeedsTls => "TLS_REQUIRED",
-            Self::Role { .. } => "ROLE_REQUIRED",
+            Self::Role { .. } | Self::NotRoot { .. } => "ROLE_REQUIRED",
             Self::Restricted { .. } => "PERMISSION_DENIED",
         }
     }
@@ -97,7 +109,9 @@ impl AccessError {
     #[must_use]
     pub fn caller(&self) -> Option<String> {
         match self {
-            Self::Role { caller, .. } | Self::Restricted { caller } => Some(caller.clone()),
+            Self::Role { caller, .. } | Self::NotRoot { caller } | Self::Restricted { caller } => {
+                Some(caller.clone())
+            }
             Self::OtherNode { node } => Some(format!("node {node}")),
             _ => None,
         }

@@ -24,6 +24,9 @@ pub use self::{node_keys::NodeKeyTable, tokens::TokenTable};
 pub const MAX_SECRET_BYTES: usize = 500 * 1024;
 /// Lifetime of a node key. Agents renew the key halfway through.
 pub const NODE_KEY_LIFE: Duration = Duration::from_hours(24 * 30);
+/// Why a token in [`AccessState::suspended_tokens`] is rejected.
+pub const TOKEN_SUSPENDED: &str = "the token is suspended, because the cluster state was restored: as root on a \
+                                   master, run skein recovery confirm, or create a new token";
 /// How long after its login a console session may grant lasting access.
 const RECENT_LOGIN: Duration = Duration::from_mins(10);
 
@@ -33,6 +36,9 @@ const RECENT_LOGIN: Duration = Duration::from_mins(10);
 pub struct AccessState {
     pub users: OrdMap<String, Arc<User>>,
     pub tokens: TokenTable,
+    /// The tokens of a restored state, which are rejected until root on a master confirms them.
+    #[serde(skip_serializing_if = "OrdSet::is_empty")]
+    pub suspended_tokens: OrdSet<Digest>,
     pub node_keys: NodeKeyTable,
     /// The keys of the last nodes that were removed, oldest first, so that a node that returns learns of its removal.
     #[serde(skip_serializing_if = "Vector::is_empty")]
@@ -286,10 +292,25 @@ impl Secret {
 }
 
 impl AccessState {
-    /// The user whose API token this is. `None` when the token is unknown, revoked or expired.
+    /// The token, unless it is unknown, revoked, expired or suspended.
+    #[must_use]
+    pub fn valid_token(&self, token: Digest, now: Timestamp) -> Option<&Arc<Token>> {
+        self.tokens
+            .get(&token)
+            .filter(|known| !known.has_expired(now) && !self.suspended_tokens.contains(&token))
+    }
+
+    /// Whether the token would be valid if it were confirmed.
+    #[must_use]
+    pub fn is_suspended(&self, token: Digest, now: Timestamp) -> bool {
+        self.suspended_tokens.contains(&token)
+            && self.tokens.get(&token).is_some_and(|known| !known.has_expired(now))
+    }
+
+    /// The user whose valid API token this is.
     #[must_use]
     pub fn user_of(&self, token: Digest, now: Timestamp) -> Option<&Arc<User>> {
-        let token = self.tokens.get(&token).filter(|token| !token.has_expired(now))?;
+        let token = self.valid_token(token, now)?;
         let TokenKind::Api { user } = &token.kind else { return None };
         self.users.get(user)
     }

@@ -529,7 +529,10 @@ pub enum RolloutVerdict {
     Pause,
     /// The rollout continues in spite of the failure. This is reported once.
     Continue,
+    /// Returns to the earlier generation, including its access rules.
     RollBack,
+    /// Like `RollBack`, but keeps the stricter access rules of both generations.
+    Revert,
 }
 
 /// Assigns an instance to a node.

@@ -6,6 +6,7 @@
 
 mod ended_work;
 mod moved_volumes;
+mod reopened;
 mod schedules;
 
 use std::{
@@ -24,7 +25,7 @@ use skein_common::{
 
 use self::ended_work::MAY_HAVE_RUN;
 pub(crate) use self::ended_work::unaccounted_runs;
-pub use self::schedules::skipped_runs;
+pub use self::{reopened::reopened, schedules::skipped_runs};
 use crate::{
     assignment_sync::pull_policy,
     command::{AdoptedInstance, RecoveryCommand, UNKNOWN_VERSION},

@@ -7,7 +7,10 @@ use std::{
     process::Command,
 };
 
-use skein_common::Revision;
+use skein_common::{
+    Revision,
+    service::{PortPublishing, Route},
+};
 use skein_master::{
     backup::BackupPlan,
     backup::restore::{RestoreError, restore},
@@ -19,13 +22,14 @@ use skein_master_consensus::{
     raft::recover::{RecoverCause, recover},
     store::FatalHandler,
 };
-use skein_master_planner::testing::replicated;
+use skein_master_planner::testing::{publishing, replicated};
 use skein_proto::v1::{
-    self, Consistency, backup_service_client::BackupServiceClient,
+    self, Consistency, access_service_client::AccessServiceClient,
+    backup_service_client::BackupServiceClient, join_service_client::JoinServiceClient,
     secret_service_client::SecretServiceClient, service_service_client::ServiceServiceClient,
     session_request,
 };
-use skein_security::ClusterKey;
+use skein_security::{ClusterKey, ConnectionTrust};
 use tempfile::TempDir;
 use tonic::{
     Code,
@@ -91,7 +95,7 @@ impl BackupTestHost {
             };
             let restored = restore(&options).await.unwrap();
             assert!(restored.to_string().starts_with("m1 is now the only master"), "{restored}");
-            assert!(restored.to_string().contains("revoked after the backup are valid again"), "{restored}");
+            assert!(restored.to_string().contains("skein recovery confirm"), "{restored}");
             return;
         }
         let mut skein = Command::new(skein_program());
@@ -217,7 +221,7 @@ async fn recovery_finishes_only_after_nodes_have_reported() {
     restore(&options).await.unwrap();
     let master = machine.start_with(false, KeySource::default()).await;
     let finish = async || {
-        let request = v1::FinishRecoveryRequest { discard: true };
+        let request = v1::FinishRecoveryRequest { discard: true, reopen: false };
         BackupServiceClient::new(machine.root()).finish_recovery(request).await
     };
     let refused =
@@ -230,6 +234,83 @@ async fn recovery_finishes_only_after_nodes_have_reported() {
     assert!(finish().await.is_err(), "it has not told its assignments");
     agent.send(session_request::Message::Assigned(v1::AssignmentSet::default())).await;
     until("the end of the recovery", async || finish().await.ok()).await;
+    assert_eq!(master.store().snapshot().recovery(), None);
+    master.halt().await;
+}
+
+/// Takes a backup, stops the master, and restores the backup in its place.
+async fn restore_in_place(machine: &BackupTestHost, master: MasterHandle) {
+    let content = backup(machine.root(), Consistency::Linearizable).await.unwrap();
+    fs::write(machine.path("cluster.backup"), content).unwrap();
+    master.halt().await;
+    machine.run("skein-master restore cluster.backup --data-dir /var/lib/skein/master").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_tokens_are_suspended_until_root_confirms_them() {
+    let machine = BackupTestHost { folder: tempfile::tempdir().unwrap() };
+    let master = machine.start(true).await;
+    machine.run("skein user add ann --role admin").await;
+    let create = async |kind: v1::TokenKind, user: &str| {
+        let request =
+            v1::CreateTokenRequest { kind: kind.into(), user: user.to_owned(), ..Default::default() };
+        AccessServiceClient::new(machine.root()).create_token(request).await.unwrap().into_inner().token
+    };
+    let old = create(v1::TokenKind::Api, "ann").await;
+    let (login, join) = (create(v1::TokenKind::Login, "ann").await, create(v1::TokenKind::Master, "").await);
+    restore_in_place(&machine, master).await;
+    let master = machine.start(false).await;
+    machine.run("skein recovery finish").await;
+
+    let pin = ClusterKey::load(&machine.path("data/cluster.key")).unwrap().pin();
+    let endpoint = Endpoint::from_shared(format!("http://{}", master.api_address())).unwrap();
+    let channel = ConnectionTrust::cluster(pin).unwrap().connect_lazy(&endpoint);
+    let confirm = async |token: &str| {
+        let mut request = tonic::Request::new(v1::ConfirmTokensRequest {});
+        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+        BackupServiceClient::new(channel.clone()).confirm_tokens(request).await.unwrap_err()
+    };
+    let join = v1::JoinMasterRequest { token: join, name: "m2".to_owned() };
+    for refused in [
+        confirm(&old).await,
+        AccessServiceClient::new(channel.clone()).login(v1::LoginRequest { token: login }).await.unwrap_err(),
+        JoinServiceClient::new(channel.clone()).join_master(join).await.unwrap_err(),
+    ] {
+        assert!(refused.message().contains("the token is suspended"), "{refused}");
+    }
+    let new = create(v1::TokenKind::Api, "ann").await;
+    assert_eq!(reason(&confirm(&new).await).1, "ROLE_REQUIRED", "a new token is valid, but is not root");
+    machine.run("skein recovery confirm").await;
+    assert_eq!(reason(&confirm(&old).await).1, "ROLE_REQUIRED", "the old token is valid again");
+    master.halt().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_reopens_a_route_only_on_request() {
+    let machine = BackupTestHost { folder: tempfile::tempdir().unwrap() };
+    let master = machine.start_with(true, KeySource::default()).await;
+    let (agent, _) = ScriptedAgent::join(master.api_address(), hello(1)).await;
+    let mut web = publishing(replicated("web", 1), 80, PortPublishing::Ingress { port: None });
+    web.routes.push(Route::new("shop.example", "/", 80));
+    ServiceServiceClient::new(machine.root()).apply_service(apply_request(&web)).await.unwrap();
+    restore_in_place(&machine, master).await;
+    drop(agent);
+    let master = machine.start_with(false, KeySource::default()).await;
+    let finish = async |reopen| {
+        let request = v1::FinishRecoveryRequest { discard: true, reopen };
+        BackupServiceClient::new(machine.root()).finish_recovery(request).await
+    };
+    until("the leader", async || finish(false).await.err().filter(|one| reason(one).1 != "NO_LEADER")).await;
+
+    let agent = ScriptedAgent::connect(master.api_address(), hello(1)).await;
+    let served = Some(v1::EndpointsUpdate::default());
+    agent.send(session_request::Message::Assigned(v1::AssignmentSet { served, ..Default::default() })).await;
+    let refused = until("the agent's routes", async || {
+        finish(false).await.err().filter(|status| status.code() == Code::FailedPrecondition)
+    })
+    .await;
+    assert!(refused.message().contains("no longer serve route shop.example/ on port 80"), "{refused}");
+    finish(true).await.unwrap();
     assert_eq!(master.store().snapshot().recovery(), None);
     master.halt().await;
 }

@@ -202,7 +202,13 @@ async fn a_spec_that_is_written_back_does_not_silently_lose_its_access_rules() {
     let etag = cluster.apply(0, &protected).await.service.unwrap().etag;
     let request = v1::ApplyServiceRequest { etag, ..apply_request(&open) };
     assert_eq!(fields(&cluster.services(0).apply_service(request).await.unwrap_err()), ["spec.routes"]);
-    assert!(cluster.apply(0, &open).await.warnings.concat().contains("removes auth and allow_from"));
+    assert_eq!(fields(&cluster.services(0).apply_service(apply_request(&open)).await.unwrap_err()), ["etag"]);
+    let blind = v1::UpdateServiceRequest {
+        service: "web".to_owned(),
+        spec: Some((&open).into()),
+        ..Default::default()
+    };
+    assert_eq!(fields(&cluster.services(0).update_service(blind).await.unwrap_err()), ["etag"]);
     let etag = cluster.apply(0, &protected).await.service.unwrap().etag;
     let mut request = v1::ApplyServiceRequest { etag, ..apply_request(&open) };
     request.spec.as_mut().unwrap().routes[0].rules = Some(v1::RouteRules::default());

@@ -60,6 +60,7 @@ impl From<&AssignmentUpdate> for v1::session_response::Message {
                 generation,
                 assignments: assignments.iter().map(v1::Assignment::from).collect(),
                 more: false,
+                served: None,
             }),
             AssignmentContent::Delta { from, upserts, removals } => Self::Delta(v1::AssignmentDelta {
                 term,

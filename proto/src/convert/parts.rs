@@ -94,7 +94,12 @@ mod tests {
     fn set(generation: u64, sizes: &[usize]) -> v1::AssignmentSet {
         let one =
             |bytes: &usize| v1::Assignment { service_name: "x".repeat(*bytes), ..v1::Assignment::default() };
-        v1::AssignmentSet { term: 3, generation, assignments: sizes.iter().map(one).collect(), more: false }
+        v1::AssignmentSet {
+            term: 3,
+            generation,
+            assignments: sizes.iter().map(one).collect(),
+            ..Default::default()
+        }
     }
 
     #[test]

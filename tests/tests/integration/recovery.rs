@@ -44,7 +44,7 @@ fn show(finding: &RecoveryFinding) -> String {
 }
 
 async fn finish(cluster: &InProcessCluster) -> Result<Vec<RecoveryFinding>, Status> {
-    let request = FinishRecoveryRequest { discard: false };
+    let request = FinishRecoveryRequest::default();
     Ok(backups(cluster).finish_recovery(request).await?.into_inner().findings)
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_agent_core::UpdateOutcome;
 use skein_common::{endpoint::EndpointsUpdate, service::Protocol};
-use skein_proto::v1::ServedCertificates;
+use skein_proto::v1::{self, ServedCertificates};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +38,21 @@ impl BalancerHandle {
     #[must_use]
     pub fn applied(&self) -> AppliedEndpoints {
         self.applied.borrow().clone()
+    }
+
+    /// The services with routes or published ports, without their instances; `None` if no service is known.
+    #[must_use]
+    pub fn served(&self) -> Option<v1::EndpointsUpdate> {
+        let table = self.feed.newest().table;
+        table.services().next()?;
+        let exposed = table
+            .services()
+            .filter(|one| !one.routes.is_empty() || one.ports.iter().any(|port| port.published.is_some()));
+        let mut services: Vec<_> = exposed.map(|one| v1::ServiceEndpoints::from(&**one)).collect();
+        for port in services.iter_mut().flat_map(|one| &mut one.ports) {
+            port.endpoints = Vec::new();
+        }
+        Some(v1::EndpointsUpdate { services, ..Default::default() })
     }
 
     pub fn admit(&self, admission: Admission) {

@@ -19,6 +19,7 @@ const NOT_OPEN: &str = "No recovery is in progress: the masters are operating no
 pub enum RecoverySubcommand {
     Ls(LsArgs),
     Finish(FinishArgs),
+    Confirm(ConfirmArgs),
 }
 
 /// List differences from the backup and how skein recovery finish would resolve them
@@ -30,7 +31,8 @@ pub struct LsArgs {}
 
 /// Adopt running containers into their services and finish the recovery
 ///
-/// The command fails if it would remove a container that does not belong to a known service.
+/// The command fails if it would remove a container that does not belong to a known service, or open a route or
+/// port more widely than the nodes do now.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -40,20 +42,46 @@ pub struct FinishArgs {
     /// Finish even if containers would be lost
     #[arg(long)]
     pub discard: bool,
+    /// Finish even if routes or ports would admit clients that the nodes now reject
+    #[arg(long)]
+    pub reopen: bool,
 }
+
+/// Make the tokens and console sessions of a restored state valid again
+///
+/// A restore suspends them, because some may have been revoked since the backup. Review skein user ls and skein token
+/// ls, revoke those again, and then run this command as root on a master, during or after the recovery.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein recovery confirm")]
+pub struct ConfirmArgs {}
 
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: RecoverySubcommand) -> Result<(), Failure> {
     match command {
         RecoverySubcommand::Ls(LsArgs {}) => list(app).await,
-        RecoverySubcommand::Finish(FinishArgs { discard }) => finish(app, discard).await,
+        RecoverySubcommand::Finish(FinishArgs { discard, reopen }) => finish(app, discard, reopen).await,
+        RecoverySubcommand::Confirm(ConfirmArgs {}) => {
+            let count = app.api.confirm_tokens().await?;
+            app.report(&format!("{} confirmed.\n", text::count(count as usize, "token")))
+        }
+    }
+}
+
+fn warn_of_suspended_tokens(app: &App, count: u32) {
+    if count > 0 {
+        app.terminal.print_stderr(&format!(
+            "warning: the restore has suspended {}: as root on a master, review skein user ls and skein token ls, then \
+             run skein recovery confirm",
+            text::count(count as usize, "token")
+        ));
     }
 }
 
 async fn list(app: &App) -> Result<(), Failure> {
     let recovery = app.api.recovery().await?;
     app.print_list(&recovery.findings)?;
+    warn_of_suspended_tokens(app, recovery.suspended_tokens);
     let Some(created) = text::instant(recovery.backup_created_at.as_ref()) else {
         app.terminal.note(NOT_OPEN);
         return Ok(());
@@ -76,12 +104,13 @@ async fn list(app: &App) -> Result<(), Failure> {
         }
     }
     let backup = format!(
-        "The restored state dates from {}. Access that was revoked since then is valid again: review skein user ls and \
-         skein token ls. Scheduled runs that were due since then will be skipped.",
+        "The restored state dates from {}. Scheduled runs that were due since then will be skipped.",
         text::rfc3339_seconds(created)
     );
     let next = if recovery.findings.iter().any(|one| one.needs_discard) {
         "Containers would be lost: resolve the issues listed above, then run skein recovery finish."
+    } else if recovery.findings.iter().any(|one| one.action() == RecoveryAction::Reopen) {
+        "Access would widen: deploy the current files of the services listed as reopen, then run skein recovery finish."
     } else {
         "next: skein recovery finish"
     };
@@ -89,9 +118,11 @@ async fn list(app: &App) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn finish(app: &App, discard: bool) -> Result<(), Failure> {
-    let was_open = app.api.recovery().await?.backup_created_at.is_some();
-    let findings = app.api.finish_recovery(discard).await?;
+async fn finish(app: &App, discard: bool, reopen: bool) -> Result<(), Failure> {
+    let recovery = app.api.recovery().await?;
+    let was_open = recovery.backup_created_at.is_some();
+    let findings = app.api.finish_recovery(discard, reopen).await?;
+    warn_of_suspended_tokens(app, recovery.suspended_tokens);
     if was_open {
         // After a rebuild, this event says that volume backups wait for a confirmation.
         let events = app.api.events("cluster", 20).await.unwrap_or_default();

@@ -19,7 +19,10 @@ use std::{
 
 use openraft::storage::RaftLogStorage as _;
 use skein_common::Revision;
-use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
+use skein_master_state::{
+    ClusterState, Command, CommandKind, FeatureLevel,
+    command::{Actor, RecoveryCommand},
+};
 
 use super::{
     MemberNode, Membership, SnapshotMeta, StoredMembership,
@@ -63,6 +66,8 @@ pub struct LoneMaster<'a> {
     pub state: ClusterState,
     /// Applied to the state before it is written.
     pub first: CommandKind,
+    /// The state is old, so its tokens may have been revoked since.
+    pub suspends_tokens: bool,
 }
 
 impl LoneMaster<'_> {
@@ -103,9 +108,16 @@ impl LoneMaster<'_> {
 
     async fn write(mut self, new: &Path, now: SystemTime) -> Result<(), ReplaceError> {
         let first = log_id(next_counter_base(self.term, now), next_counter_base(self.index, now));
-        let kind = self.first.clone();
-        let command = Command { request: None, at: self.state.time(), actor: Actor::User, kind };
-        let _ = self.state.apply(Revision(first.index), &command);
+        let mut kinds = vec![self.first.clone()];
+        if self.suspends_tokens && !self.state.access().tokens.is_empty() {
+            // A master of version 0.7 would accept the tokens, so it must not be added.
+            kinds.push(CommandKind::RaiseLevel { level: FeatureLevel::EIGHTH });
+            kinds.push(CommandKind::Recovery(RecoveryCommand::SuspendTokens));
+        }
+        for kind in kinds {
+            let command = Command { request: None, at: self.state.time(), actor: Actor::User, kind };
+            let _ = self.state.apply(Revision(first.index), &command);
+        }
         let (id, me) = (self.identity.id(), self.me);
         let members = EncodedMembership {
             voters: vec![BTreeSet::from([id])],

@@ -143,14 +143,23 @@ pub fn recover(data_dir: &Path, cause: RecoverCause) -> BoxFuture<'_, Result<Rec
         }
         // One of several masters cannot tell how much the others have committed without it. Without the log, the
         // snapshot is as outdated as a backup.
-        let opens_recovery = cause == RecoverCause::OutdatedState || !others.is_empty() || has_lost_log;
+        let suspends_tokens = cause == RecoverCause::OutdatedState || has_lost_log;
+        let opens_recovery = suspends_tokens || !others.is_empty();
         let first = if opens_recovery {
             CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: state.time() })
         } else {
             // This command changes only the revision.
             CommandKind::Observe { reports: Vec::new() }
         };
-        let master = LoneMaster { identity: &identity, me: &me, term, index: last.index, state, first };
+        let master = LoneMaster {
+            identity: &identity,
+            me: &me,
+            term,
+            index: last.index,
+            state,
+            first,
+            suspends_tokens,
+        };
         let kept = master.replace(&folder, "recovery", |new| copy_other_files(&folder, new)).await?;
         Ok(RecoveredMaster {
             opens_recovery,

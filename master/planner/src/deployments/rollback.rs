@@ -1,10 +1,14 @@
 //! Builds the deployment that returns a stack to an earlier one.
 //!
-//! Invariant: the target has succeeded, so its `pre_start` steps and jobs have run and are not repeated.
+//! Invariant: the target has succeeded, so its `pre_start` steps and jobs have run and are not repeated. A rollback keeps
+//! the stricter access rules of both versions.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use skein_common::service::{ServiceSpec, lost_access_rules};
+use skein_common::{
+    exposure::{Exposure, KeptRule},
+    service::ServiceSpec,
+};
 use skein_master_state::{
     ClusterState, Rejection,
     command::{ObjectKind, Precondition},
@@ -83,10 +87,14 @@ fn build(
         .filter(|spec| is_in_scope(&spec.name) && !has_expired(spec))
         .partition(|spec| is_converted_one_shot(state, spec));
     let others = state.services_of_stack(stack).map(|one| &one.spec.name).filter(|name| !is_in_scope(name));
-    let keep: BTreeSet<_> = others.chain(converted.iter().map(|spec| &spec.name)).cloned().collect();
+    let mut keep: BTreeSet<_> = others.chain(converted.iter().map(|spec| &spec.name)).cloned().collect();
     let latest = state.deployments(stack).last().map(|latest| state.release_of(latest)).unwrap_or_default();
-    let services: Vec<_> = specs.iter().map(|spec| restored(state, target, &latest, spec)).collect();
+    let mut services: Vec<_> = specs.iter().map(|spec| restored(state, target, &latest, spec)).collect();
+    let rules = keep_access_rules(state, stack, &mut services, &mut keep);
     let mut warnings = warnings(state, target, &services, &keep);
+    warnings.extend(
+        rules.iter().map(|rule| format!("{} keeps {rule}: only a deployment relaxes it", rule.service)),
+    );
     let other_modes = specs.iter().filter(|spec| keeps_its_mode(state, spec));
     warnings.extend(other_modes.map(|spec| format!("{} keeps its current mode", spec.name)));
     warnings.extend(converted.iter().map(|spec| {
@@ -109,6 +117,35 @@ fn build(
         info,
         ..DeployStack::default()
     }
+}
+
+/// Restricts the restored services like those that they replace, and spares the services that those rules need.
+fn keep_access_rules(
+    state: &ClusterState,
+    stack: &str,
+    restored: &mut [Arc<ServiceSpec>],
+    keep: &mut BTreeSet<String>,
+) -> Vec<KeptRule> {
+    let replaced =
+        state.services_of_stack(stack).filter(|one| !one.deleting && !keep.contains(&one.spec.name));
+    let current = Exposure::of_specs(replaced.map(|one| &*one.spec));
+    let mut exposure = Exposure::of_specs(restored.iter().map(|spec| &**spec));
+    let rules = exposure.restrict(&current);
+    for spec in &mut *restored {
+        exposure.write_to(Arc::make_mut(spec));
+    }
+    let forwards = exposure.routes().iter().filter_map(|(_, route)| route.rules.forward_auth());
+    let mut needed: Vec<_> = forwards.map(|auth| &auth.service).collect();
+    while let Some(name) = needed.pop() {
+        let is_added = restored.iter().all(|spec| spec.name != *name);
+        let service = state.service_by_name(name).filter(|one| is_added && one.spec.stack() == stack);
+        if let Some(service) = service
+            && keep.insert(name.clone())
+        {
+            needed.extend(service.spec.depends_on.iter().map(|one| &one.service));
+        }
+    }
+    rules
 }
 
 /// Whether a one-shot service has become a job since, or the reverse. A rollback would not run it again, so its mode
@@ -200,7 +237,7 @@ fn is_only_suspended(state: &ClusterState, restored: &ServiceSpec) -> Option<boo
     Some(recorded == definition(&state.service_by_name(&restored.name)?.spec))
 }
 
-/// What the rollback cannot undo, and the access rules that it removes.
+/// What the rollback cannot undo.
 fn warnings(
     state: &ClusterState,
     target: &Deployment,
@@ -225,11 +262,6 @@ fn warnings(
     let has_completed = |name: &str| state.service_by_name(name).is_some_and(|one| state.has_completed(one));
     let jobs = names(&|spec| spec.mode.is_job() || has_completed(&spec.name))
         .map(|names| format!("what the runs of {names} have changed is not undone"));
-    let volumes = names(&ServiceSpec::has_local_volumes)
-        .map(|names| format!("the volumes of {names} keep their current data"));
-    let affected = state.services_of_stack(&target.stack).filter(|one| !keep.contains(&one.spec.name));
-    let before = affected.flat_map(|service| &service.spec.routes);
-    let rules = lost_access_rules(before, restored.iter().flat_map(|spec| &spec.routes));
     let by_hand = state.changed_by_hand(&target.stack).into_iter().filter(|name| {
         let spec = restored.iter().find(|spec| spec.name == *name);
         !keep.contains(*name) && spec.and_then(|spec| is_only_suspended(state, spec)) != Some(true)
@@ -250,5 +282,5 @@ fn warnings(
             format!("secret {} gets the value that was last set by hand, not the earlier one", mount.config)
         })
         .collect();
-    [steps, jobs, volumes].into_iter().flatten().chain(rules).chain(by_hand).chain(secrets).collect()
+    [steps, jobs].into_iter().flatten().chain(by_hand).chain(secrets).collect()
 }

@@ -28,7 +28,7 @@ use skein_master_state::{
 
 pub use self::queue::explain;
 use super::{PlannerOutput, dependencies, image_pulls::ImagePulls, retries, scope::MAX_PARTS};
-use crate::{data_placement::PlannedNodes, disruption};
+use crate::{data_placement::PlannedNodes, disruption, service_rollback};
 
 pub(super) struct PlanDraft<'a> {
     pub(super) state: &'a ClusterState,
@@ -98,7 +98,7 @@ impl<'a> PlanDraft<'a> {
     }
 
     pub(super) fn conclude(&mut self, verdict: RolloutStep) {
-        self.plan.rollouts.push(verdict);
+        self.plan.rollouts.push(service_rollback::verdict(self.state, verdict));
     }
 
     pub(super) fn judge_job(&mut self, verdict: JobStep) {

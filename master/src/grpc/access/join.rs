@@ -68,7 +68,7 @@ impl JoinService for Api {
         let (state, now) = (self.store.snapshot(), self.store.now());
         let mut response =
             v1::CheckJoinResponse { name, now: Some(timestamp_to_wire(now)), ..Default::default() };
-        let valid = state.access().tokens.get(&digest).filter(|token| !token.has_expired(now));
+        let valid = state.access().valid_token(digest, now);
         match valid.map(|token| &token.kind) {
             Some(TokenKind::Master) => {
                 response.set_kind(v1::TokenKind::Master);
@@ -81,7 +81,7 @@ impl JoinService for Api {
                     response.name.clone_from(name);
                 }
             }
-            _ => return Err(CallError::from(AccessError::InvalidToken).into()),
+            _ => return Err(CallError::from(AccessError::of_token(state.access(), digest, now)).into()),
         }
         if valid.is_some_and(|token| token.join.removed_names.contains(&response.name)) {
             return Err(CallError::from(AccessError::InvalidToken).into());
@@ -146,9 +146,9 @@ impl JoinService for Api {
         let digest = token(&text, TokenPurpose::Join).map_err(CallError::from)?.digest();
         // No command follows that would reject a token whose revocation this master has missed.
         let (state, now) = (self.linearizable_state().await?, self.store.now());
-        let known = state.access().tokens.get(&digest).filter(|token| !token.has_expired(now));
+        let known = state.access().valid_token(digest, now);
         if name.len() > MAX_NODE_NAME || known.is_none_or(|token| token.kind != TokenKind::Master) {
-            return Err(CallError::from(AccessError::InvalidToken).into());
+            return Err(CallError::from(AccessError::of_token(state.access(), digest, now)).into());
         }
         current_call::record(|details| details.token = Some(digest));
         current_call::record_changed_object(|| format!("master {name}"));

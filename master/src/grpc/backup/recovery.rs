@@ -2,10 +2,11 @@
 
 use std::{sync::Arc, time::Instant};
 
+use skein_common::access::Caller;
 use skein_master_state::{
     ClusterState, Command, CommandKind, Rejection,
-    command::{Actor, Precondition},
-    recovery::{RecoveryAction, RecoveryComparison, RecoveryDifference, late_nodes, skipped_runs},
+    command::{Actor, Precondition, RecoveryCommand},
+    recovery::{RecoveryAction, RecoveryComparison, RecoveryDifference, late_nodes, reopened, skipped_runs},
 };
 use skein_proto::{
     convert::timestamp_to_wire,
@@ -14,12 +15,13 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use crate::{
+    current_call,
     grpc::{
         Api, RpcResult,
         request::{forward_to_leader::on_leader, read, write::RequestValidator},
     },
     leadership::LeaderServices,
-    status::CallError,
+    status::{AccessError, CallError},
 };
 
 /// Maximum number of reasons listed in the error when a recovery cannot be finished.
@@ -34,7 +36,8 @@ impl Api {
         let (state, compared) = self.compare(&services).await?;
         Ok(Response::new(v1::GetRecoveryResponse {
             backup_created_at: state.recovery().map(|open| timestamp_to_wire(open.backup_created_at)),
-            findings: findings(&state, &compared),
+            findings: [findings(&state, &compared), reopenings(&state, &services)].concat(),
+            suspended_tokens: self.suspended_tokens(&state),
         }))
     }
 
@@ -56,7 +59,11 @@ impl Api {
         if !request.get_ref().discard {
             check_nothing_is_lost(&state, &compared).map_err(CallError::from)?;
         }
-        let findings = findings(&state, &compared);
+        let reopenings = reopenings(&state, &services);
+        if !request.get_ref().reopen {
+            check_nothing_is_reopened(&reopenings).map_err(CallError::from)?;
+        }
+        let findings = [findings(&state, &compared), reopenings].concat();
         let write = RequestValidator::default().write(String::new(), false, &()).map_err(CallError::from)?;
 
         if let Some(plan) = skipped_runs(&state, self.store.now()) {
@@ -66,6 +73,27 @@ impl Api {
         }
         write.run(&self.store, CommandKind::Recovery(compared.finish())).await?;
         Ok(Response::new(v1::FinishRecoveryResponse { findings }))
+    }
+
+    /// Returns the number of tokens that have become valid.
+    pub(super) async fn end_token_suspension(&self) -> Result<u32, CallError> {
+        let caller = current_call::caller();
+        if !matches!(caller, Caller::Root | Caller::Anybody) {
+            return Err(AccessError::NotRoot { caller: caller.to_string() }.into());
+        }
+        let state = self.linearizable_state().await?;
+        let count = self.suspended_tokens(&state);
+        if count > 0 {
+            let write = RequestValidator::default().write(String::new(), false, &())?;
+            write.run(&self.store, CommandKind::Recovery(RecoveryCommand::ConfirmTokens)).await?;
+        }
+        Ok(count)
+    }
+
+    fn suspended_tokens(&self, state: &ClusterState) -> u32 {
+        let (access, now) = (state.access(), self.store.now());
+        let count = access.suspended_tokens.iter().filter(|token| access.is_suspended(**token, now)).count();
+        u32::try_from(count).unwrap_or(u32::MAX)
     }
 
     /// Compares the latest state with the agents' instances. Unless a recovery is open, there are no differences.
@@ -107,6 +135,30 @@ fn check_nothing_is_lost(state: &ClusterState, compared: &RecoveryComparison) ->
         ),
         precondition: Precondition::Other,
     })
+}
+
+fn check_nothing_is_reopened(reopenings: &[v1::RecoveryFinding]) -> Result<(), Rejection> {
+    let Some(v1::RecoveryFinding { instance_name: service, reason, .. }) = reopenings.first() else {
+        return Ok(());
+    };
+    Err(Rejection::FailedPrecondition {
+        message: format!(
+            "finishing the recovery would widen access to service {service}, because {reason}. Deploy the current \
+             files of the services that skein recovery ls lists as reopen, or run skein recovery finish --reopen"
+        ),
+        precondition: Precondition::Other,
+    })
+}
+
+fn reopenings(state: &ClusterState, services: &LeaderServices) -> Vec<v1::RecoveryFinding> {
+    let served = services.sessions.dispatch.holdings.served();
+    let finding = |(instance_name, reason)| v1::RecoveryFinding {
+        instance_name,
+        reason,
+        action: v1::RecoveryAction::Reopen.into(),
+        ..Default::default()
+    };
+    reopened(state, served.iter().map(|one| &**one)).into_iter().map(finding).collect()
 }
 
 fn findings(state: &ClusterState, compared: &RecoveryComparison) -> Vec<v1::RecoveryFinding> {

@@ -34,7 +34,7 @@ pub(super) fn of_command(details: &mut CallDetails, state: &ClusterState, kind: 
                 RolloutControl::Pause => "pause",
                 RolloutControl::Resume => "resume",
                 RolloutControl::Promote => "promote",
-                RolloutControl::Undo { .. } => "roll back",
+                RolloutControl::Undo { .. } | RolloutControl::Revert { .. } => "roll back",
             });
         }
         CommandKind::ControlStack(command) => details.action = stack_action(command),

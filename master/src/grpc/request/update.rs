@@ -29,13 +29,26 @@ pub(in crate::grpc) fn check_rules_are_kept(
     }
     let description = "the update would remove auth and allow_from from all routes: upgrade the client, or, \
                        if that is intended, deploy the stack, list routes in update_mask, or give ApplyService \
-                       empty rules";
+                       an etag and empty rules";
     Err(Rejection::Invalid {
         violations: vec![FieldViolation {
             field: "spec.routes".to_owned(),
             description: description.to_owned(),
         }],
     })
+}
+
+/// A client without an etag may never have seen the rules that another user has added.
+pub(in crate::grpc) fn check_blind_write(present: &ServiceSpec, new: &ServiceSpec) -> Result<(), Violations> {
+    let mut found = Violations::default();
+    for rule in new.clone().keep_access_rules(present).iter().filter(|rule| rule.is_missing) {
+        let name = &present.name;
+        found.add(
+            "etag",
+            format!("is required to remove {rule}: keep that in the spec, or read service {name} first"),
+        );
+    }
+    found.into_result(())
 }
 
 impl Api {

@@ -159,8 +159,10 @@ fn revoke_token(step: &mut ApplyContext<'_>, digest: Digest) -> ApplyCommandResu
 
 /// Returns the token if it is currently valid.
 fn valid(step: &ApplyContext<'_>, digest: Digest) -> Result<Arc<Token>, Rejection> {
-    let token = step.state.access.tokens.get(&digest).filter(|token| !token.has_expired(step.state.time));
-    token.cloned().ok_or_else(|| {
+    if step.state.access.is_suspended(digest, step.state.time) {
+        return Err(precondition(Precondition::InvalidToken, crate::access::TOKEN_SUSPENDED));
+    }
+    step.state.access.valid_token(digest, step.state.time).cloned().ok_or_else(|| {
         precondition(
             Precondition::InvalidToken,
             "the token is unknown, expired, revoked or used up: create a new one",

@@ -11,7 +11,7 @@ use std::{
 };
 
 use skein_common::{
-    NodeId, Revision, ServiceId,
+    NodeId, Revision, ServiceId, Timestamp,
     event::{EventReason, EventSeverity, EventSubject},
     instance::{DesiredState, Instance, InstanceHistory, InstancePhase, Slot},
     node::{Liveness, Node},
@@ -67,15 +67,13 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
         RecoveryCommand::ResetIncarnation { node, drawn_from } => {
             reset_incarnation(step, *node, *drawn_from)?;
         }
-        RecoveryCommand::ResetTime { to } if *to >= step.state.time => {}
-        RecoveryCommand::ResetTime { to } => {
-            let message = format!(
-                "cluster time was reset from {} to {to}, because a master's clock had been ahead",
-                step.state.time
-            );
-            step.state.reset_time(*to);
-            step.event(EventSeverity::Warning, EventReason::ClusterTimeReset, EventSubject::Cluster, message);
+        RecoveryCommand::SuspendTokens => {
+            let access = Arc::make_mut(&mut step.state.access);
+            access.suspended_tokens = access.tokens.keys().copied().collect();
         }
+        RecoveryCommand::ConfirmTokens => Arc::make_mut(&mut step.state.access).suspended_tokens.clear(),
+        RecoveryCommand::ResetTime { to } if *to >= step.state.time => {}
+        RecoveryCommand::ResetTime { to } => reset_time(step, *to),
         RecoveryCommand::Finish { .. } if settings.recovery.is_none() => {}
         RecoveryCommand::Finish { adopt: adopted, specs, forget, moves } => {
             let forgotten = forget.iter().filter_map(|id| step.state.instance(*id));
@@ -111,6 +109,15 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
         }
     }
     Ok(CommandOutcome::Done)
+}
+
+fn reset_time(step: &mut ApplyContext<'_>, to: Timestamp) {
+    let message = format!(
+        "cluster time was reset from {} to {to}, because a master's clock had been ahead",
+        step.state.time
+    );
+    step.state.reset_time(to);
+    step.event(EventSeverity::Warning, EventReason::ClusterTimeReset, EventSubject::Cluster, message);
 }
 
 /// The agent registers next, so a reset that is skipped without an error would let the rollback pass for a reboot.

@@ -33,7 +33,11 @@ pub fn resulting_spec(state: &ClusterState, kind: &CommandKind) -> Option<Arc<Se
         CommandKind::ScaleService { id, replicas, .. } => {
             with_mode(&state.service(*id)?.spec, ServiceMode::Replicated { replicas: *replicas })
         }
-        CommandKind::ControlRollout { id, control: RolloutControl::Undo { to }, .. } => {
+        CommandKind::ControlRollout {
+            id,
+            control: RolloutControl::Undo { to } | RolloutControl::Revert { to },
+            ..
+        } => {
             let service = state.service(*id)?;
             with_mode(
                 state.spec(*id, to.or_else(|| state.service_rollback_target(service))?)?,

@@ -11,9 +11,9 @@
 //!
 //! See `master/consensus/src/store/upgrade.rs` for where a command is rejected.
 
-use skein_common::service::{BackupMethod, ContainerSpec, ServiceSpec};
+use skein_common::service::{BackupMethod, ContainerSpec, ServiceSpec, rollout::RolloutControl};
 
-use super::{Command, CommandKind};
+use super::{Command, CommandKind, RecoveryCommand, RolloutVerdict};
 use crate::{
     access::AccessCommand,
     feature_level::FeatureLevel,
@@ -46,6 +46,15 @@ pub fn required_level(command: &Command) -> FeatureLevel {
             effects.iter().map(level_of_effect).chain(work).fold(FeatureLevel::FLOOR, Ord::max)
         }
         CommandKind::Plan(plan) if !plan.kept_volumes.is_empty() => FeatureLevel::EIGHTH,
+        CommandKind::Plan(plan)
+            if plan.rollouts.iter().any(|step| step.verdict == RolloutVerdict::Revert) =>
+        {
+            FeatureLevel::EIGHTH
+        }
+        CommandKind::ControlRollout { control: RolloutControl::Revert { .. }, .. }
+        | CommandKind::Recovery(RecoveryCommand::SuspendTokens | RecoveryCommand::ConfirmTokens) => {
+            FeatureLevel::EIGHTH
+        }
         CommandKind::AbandonNode { id: _, expected: _ } | CommandKind::Data(DataCommand::Release(_)) => {
             FeatureLevel::EIGHTH
         }

@@ -42,6 +42,10 @@ pub enum RecoveryCommand {
     MarkSaved { node: NodeId, revision: Revision },
     /// Returns cluster time to a corrected clock. Skipped unless `to` is earlier.
     ResetTime { to: Timestamp },
+    /// Rejects all existing tokens, because they may have been revoked since this state was saved. Never proposed.
+    SuspendTokens,
+    /// Makes the suspended tokens valid again.
+    ConfirmTokens,
 }
 
 /// An instance that runs on a node and that the restored state does not know.

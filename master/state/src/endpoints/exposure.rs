@@ -12,8 +12,9 @@ use skein_common::{
     ServiceId,
     cluster::NetworkMode,
     endpoint::BalancedPort,
+    exposure::RANGE_WITHOUT_CLIENTS,
     network::cidr::Cidr,
-    service::{BalancePolicy, PortAddress, RANGE_WITHOUT_CLIENTS, Route, RouteAuth, RouteRules, ServiceSpec},
+    service::{BalancePolicy, PortAddress, Route, RouteAuth, RouteRules, ServiceSpec},
 };
 
 use crate::{

@@ -74,3 +74,11 @@ fn saved_revisions_load() {
     let bytes = golden("saved_revision_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
 }
+
+#[test]
+fn token_suspensions_load() {
+    let commands = [RecoveryCommand::SuspendTokens, RecoveryCommand::ConfirmTokens]
+        .map(|command| Command::by(Actor::User, CommandKind::Recovery(command)));
+    let bytes = golden("suspension_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+}

@@ -239,7 +239,9 @@ impl SimCluster {
                 CommandKind::ControlRollout { id, expected: None, control }
             }
             UserCommand::Control { name, control } => {
-                CommandKind::ControlRollout { id: repeated(id(name))?, expected: None, control: *control }
+                let id = repeated(id(name))?;
+                let control = skein_master_planner::service_rollback::control(state, id, *control);
+                CommandKind::ControlRollout { id, expected: None, control }
             }
             UserCommand::RunCommand { name } => {
                 let mut one_off = OneOff::default();

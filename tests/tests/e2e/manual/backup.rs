@@ -15,9 +15,14 @@ use crate::s3_server;
 const NIGHTLY: &str = "Schedule nightly backups";
 const BUCKET: &str = "Store backups in S3";
 const FINISH: &str = "Finish the recovery";
-const OLD: &str = "services: { web: { image: 'skein-sample:v1' } }\n";
+const OLD: &str = "services:
+  web: { image: 'skein-sample:v1', x-skein: { routes: [{ path: /, port: 8080 }] } }
+";
 const NEW: &str = "services:
-  web: { image: 'skein-sample:v1', deploy: { replicas: 2 } }
+  web:
+    image: 'skein-sample:v1'
+    deploy: { replicas: 2 }
+    x-skein: { routes: [{ path: /, port: 8080, allow_from: [192.0.2.0/24] }] }
   new: { image: 'skein-sample:v1' }
 ";
 
@@ -71,6 +76,7 @@ pub async fn a_restored_cluster_adopts_containers_newer_than_the_backup() -> Res
     restore.follow("Restore", master).await?;
     restore.follow("Restore", master).await?;
     shown(master, "the service shop_new is newer than the backup").await?;
+    shown(master, "the backup lacks the allow_from rule").await?;
     let waits = deploy(master, NEW).await.err().context("the services wait for the end of the recovery")?;
     ensure!(
         format!("{waits:#}").contains("next: skein recovery ls, then skein recovery finish"),

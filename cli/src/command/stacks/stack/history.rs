@@ -70,7 +70,8 @@ pub struct ExportArgs {
 /// Roll back all services of a stack to an earlier deployment
 ///
 /// Pruned services are restored, and services that were added are removed. Volumes keep their data. Jobs and pre_start
-/// steps do not run again, so a migration is not undone.
+/// steps do not run again, so a migration is not undone. Routes and ports keep the stricter access rules of both
+/// deployments.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

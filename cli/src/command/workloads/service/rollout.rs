@@ -16,6 +16,7 @@ use crate::{
 /// Roll back a service to an earlier generation
 ///
 /// The replica count does not change. Instances that are still running the earlier generation are not restarted.
+/// Routes and ports keep the stricter access rules of both generations.
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "undo",

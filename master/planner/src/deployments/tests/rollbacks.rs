@@ -16,7 +16,9 @@ impl Test {
     }
 
     pub(super) fn roll_back_service(&mut self, name: &str) {
-        let (id, control) = (self.service(name).id, RolloutControl::Undo { to: None });
+        let id = self.service(name).id;
+        let control =
+            crate::service_rollback::control(&self.cluster.state, id, RolloutControl::Undo { to: None });
         self.cluster.accept(CommandKind::ControlRollout { id, expected: None, control });
         self.run(60);
     }
@@ -94,7 +96,7 @@ fn a_rollback_repeats_no_job_and_says_what_it_cannot_undo() {
     assert_eq!(test.roll_back(), Succeeded);
     assert_eq!((test.running(), &test.runs), (vec!["web=v1".to_owned()], &Vec::new()));
     let warnings = test.latest().info.warnings.join("\n");
-    for expected in ["pre_start steps of web", "runs of seed", "removes the allow_from rule"] {
+    for expected in ["pre_start steps of web", "runs of seed", "keeps the allow_from rule"] {
         assert!(warnings.contains(expected), "{warnings}");
     }
 }

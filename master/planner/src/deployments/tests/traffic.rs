@@ -316,3 +316,44 @@ fn an_automatic_rollback_of_a_service_keeps_the_current_certificate() {
     assert_eq!(spec.container.image, "v1");
     assert_eq!(spec.routes[0].tls.as_ref().unwrap().certificate.config, "renewed");
 }
+
+#[test]
+fn every_rollback_keeps_the_access_rules_of_the_release_that_it_undoes() {
+    let release = |image: &str, rolls_back: bool| {
+        let mut deploy = protected("web", "/admin");
+        let spec = Arc::make_mut(&mut deploy.services[0]);
+        image.clone_into(&mut spec.container.image);
+        if rolls_back {
+            spec.update.failure_action = skein_common::service::FailureAction::Rollback;
+        }
+        deploy
+    };
+    for how in ["stack", "service", "failure action", "rollback on failure"] {
+        let mut test = Test::deployed(stack([front("web", "v1", 80)]));
+        test.finish(match how {
+            "failure action" => release(BROKEN, true),
+            "rollback on failure" => super::rollbacks::with_rollback(release(BROKEN, false)),
+            _ => release("v2", false),
+        });
+        match how {
+            "stack" => assert_eq!(test.roll_back(), Succeeded),
+            "service" => test.roll_back_service("web"),
+            _ => {}
+        }
+        test.run(200);
+        assert_eq!(test.service("web").spec.container.image, "v1", "{how}");
+        assert_eq!(test.restrictions(), (true, "/admin".to_owned()), "{how}");
+    }
+}
+
+#[test]
+fn a_rollback_spares_the_service_that_a_kept_rule_asks() {
+    let mut guarded = front("web", "v2", 80);
+    let (name, path) = (service("login", "v1").name, "/".to_owned());
+    let forward = skein_common::service::ForwardAuth { service: name, port: 80, path, copy: Vec::new() };
+    guarded.routes[0].rules.auth = Some(RouteAuth::Forward(forward));
+    let mut test = Test::deployed(stack([front("web", "v1", 80)]));
+    test.finish(stack([guarded, service("login", "v1"), service("other", "v1")]));
+    assert_eq!(test.roll_back(), Succeeded);
+    assert_eq!(test.running(), ["login=v1", "web=v1"]);
+}

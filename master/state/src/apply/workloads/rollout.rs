@@ -39,7 +39,7 @@ pub(in crate::apply) fn control(
     let service = changeable(step.state, id, expected)?;
     check_no_run(step.state, &service)?;
     let name = &service.spec.name;
-    if let RolloutControl::Undo { to: requested } = control {
+    if let RolloutControl::Undo { to: requested } | RolloutControl::Revert { to: requested } = control {
         let to = requested.or_else(|| step.state.service_rollback_target(&service)).ok_or_else(|| {
             precondition(
                 Precondition::NoEarlierGeneration,
@@ -52,7 +52,7 @@ pub(in crate::apply) fn control(
         if requested.is_none() {
             check_single_change(step.state, &service, to)?;
         }
-        return roll_back_to(step, &service, to, None);
+        return roll_back_to(step, &service, to, None, matches!(control, RolloutControl::Revert { .. }));
     }
     let Some(rollout) = service.rollout.clone().filter(Rollout::is_in_progress) else {
         return Err(precondition(
@@ -79,7 +79,9 @@ pub(in crate::apply) fn control(
                 Rollout { phase, promoted: true, reason, since, unfinished_since: None, ..rollout };
             (promoted, EventReason::RolloutPromoted, "promoted")
         }
-        RolloutControl::Undo { .. } => return Ok(CommandOutcome::Service(id)),
+        RolloutControl::Undo { .. } | RolloutControl::Revert { .. } => {
+            return Ok(CommandOutcome::Service(id));
+        }
     };
     let message = format!("rollout of {name} to generation {} {what}", rollout.generation);
     let rollout = Some(Rollout { changed_at: at, ..rollout });
@@ -113,19 +115,10 @@ fn roll_back_to(
     service: &Service,
     to: Generation,
     failure: Option<&str>,
+    keeps_access_rules: bool,
 ) -> ApplyCommandResult {
     let name = &service.spec.name;
-    let kept = step.state.spec(service.id, to).filter(|_| service.kept.contains(&to));
-    let Some(kept) = kept.cloned() else {
-        let known: Vec<_> = service.kept.iter().map(ToString::to_string).collect();
-        return Err(precondition(
-            Precondition::NoEarlierGeneration,
-            format!(
-                "generation {to} of service {name} is not kept; kept are: {}",
-                if known.is_empty() { "none".to_owned() } else { known.join(", ") }
-            ),
-        ));
-    };
+    let kept = kept_spec(step.state, service, to)?;
     if let Some((frontend, _)) = step.state.handovers_to(service.id).next() {
         let stack = service.spec.stack();
         let message = format!(
@@ -151,6 +144,11 @@ fn roll_back_to(
             keep_certificates(&service.spec, &mut spec);
         }
     }
+    let notes = if keeps_access_rules {
+        spec.keep_access_rules(&service.spec).iter().map(|rule| format!("it keeps {rule}")).collect()
+    } else {
+        lost_access_rules(&service.spec.routes, &spec.routes)
+    };
     let (spec, conflict) = super::project_homes::complete(step.state, &Arc::new(spec), true);
     // After a failure, the earlier image and settings are the best that is left.
     conflict.filter(|_| failure.is_none()).map_or(Ok(()), Err)?;
@@ -168,8 +166,7 @@ fn roll_back_to(
     let mut message =
         format!("service {name} is rolling back from generation {} to {to}: {reason}", service.generation);
     if step.state.follows(ReplayRule::RollbackPrerequisites) {
-        message =
-            [vec![message], lost_access_rules(&service.spec.routes, &back.spec.routes)].concat().join("; ");
+        message = [vec![message], notes].concat().join("; ");
         repeat_steps(&mut back, to);
         block_dependents(step, service);
     }
@@ -177,6 +174,20 @@ fn roll_back_to(
     step.service_event(EventSeverity::Warning, EventReason::RolloutRolledBack, &back, message);
     job_updates::update_waiting_runs(step, &back);
     Ok(CommandOutcome::Service(service.id))
+}
+
+fn kept_spec(state: &ClusterState, service: &Service, to: Generation) -> Result<Arc<ServiceSpec>, Rejection> {
+    state.spec(service.id, to).filter(|_| service.kept.contains(&to)).cloned().ok_or_else(|| {
+        let known: Vec<_> = service.kept.iter().map(ToString::to_string).collect();
+        precondition(
+            Precondition::NoEarlierGeneration,
+            format!(
+                "generation {to} of service {} is not kept; kept are: {}",
+                service.spec.name,
+                if known.is_empty() { "none".to_owned() } else { known.join(", ") }
+            ),
+        )
+    })
 }
 
 /// A route's certificate cannot make a rollout fail, and the earlier one may have expired.
@@ -250,12 +261,14 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, conclusion: &Rollo
     if stale || overruled {
         return;
     }
-    if matches!(conclusion.verdict, RolloutVerdict::Pause | RolloutVerdict::RollBack) {
+    if matches!(conclusion.verdict, RolloutVerdict::Pause | RolloutVerdict::RollBack | RolloutVerdict::Revert)
+    {
         early_success::withdraw(step, &service, &conclusion.reason);
     }
     let refused = match conclusion.verdict {
-        RolloutVerdict::RollBack => {
-            match roll_back_to(step, &service, rollout.from, Some(&conclusion.reason)) {
+        RolloutVerdict::RollBack | RolloutVerdict::Revert => {
+            let keeps_access_rules = conclusion.verdict == RolloutVerdict::Revert;
+            match roll_back_to(step, &service, rollout.from, Some(&conclusion.reason), keeps_access_rules) {
                 Ok(_) => return,
                 Err(refusal) => Some(refusal),
             }
@@ -298,7 +311,7 @@ fn decide(
         RolloutVerdict::Continue => {
             (EventSeverity::Warning, EventReason::RolloutFailing, RolloutPhase::Running)
         }
-        RolloutVerdict::RollBack => {
+        RolloutVerdict::RollBack | RolloutVerdict::Revert => {
             let reason =
                 refused.map_or(reason.clone(), |refusal| format!("{reason}; cannot go back: {refusal}"));
             let paused = Rollout { phase: RolloutPhase::Paused, reason, ..rollout };
