@@ -1,4 +1,4 @@
-//! Tests that every key in the public Compose schemas is read, ignored with a warning, or rejected with a reason.
+//! Tests that every key in the public Compose schemas is read, without effect, or rejected with a reason.
 //!
 //! `schema/*.json` are unmodified copies of those schemas. See `corpus` for the message of each key.
 

@@ -1,15 +1,14 @@
 //! Lists every known key of a Compose file and how Skein treats it.
 //!
-//! Invariant: a known key is read, ignored with a warning, or rejected with a reason. Any other key is an error that
-//! suggests the most similar known key. A key is rejected if the container could not work without it, or would be less
-//! protected than its author intended. A key is ignored if the container works without it, or if `docker stack deploy`
-//! also ignores it. Keys that have no effect (`privileged: false`, an empty list) do not produce a message. If there is
-//! an alternative, it is given at the end of the reason.
+//! Invariant: no key is dropped. A key that affects neither access nor data may be `Inert`, and causes no message. Every
+//! other known key is applied or rejected, in stacks as in projects, even if `docker stack deploy` ignores it. An unknown
+//! key is an error that suggests the most similar known key. A value that asks for nothing (`false`, an empty list) is
+//! never rejected. If there is an alternative, it is given at the end of the reason.
 
 mod autoscale;
 mod pool;
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::collections::BTreeMap;
 
 use skein_common::service::ContainerSpec;
 
@@ -31,9 +30,10 @@ pub enum KeySupport {
     Sets(&'static str, ContainerField),
     /// Has a reader of its own.
     Read,
-    /// Has no effect in Docker on Linux either, so there is nothing to warn about.
+    /// Affects neither access nor data, so it is accepted without a message.
     Inert,
-    Ignored(&'static str),
+    /// Accepts only this value, which describes what Skein always does.
+    Only(&'static str),
     Refused(&'static str),
 }
 
@@ -60,14 +60,10 @@ pub enum ContainerField {
 pub type KeyTable = &'static [(&'static str, KeySupport)];
 
 use ContainerField::{Flag, Integer, Pairs, Text, Texts, Words};
-use KeySupport::{Ignored, Inert, Read, Refused, Sets};
+use KeySupport::{Inert, Only, Read, Refused, Sets};
 
-const AS_STACK: &str = "ignored, as in docker stack deploy";
-/// The warning about a key that only projects support.
-pub const USE_COMPOSE: &str = "ignored, as in docker stack deploy: skein compose up supports it";
-const ONE_INTERFACE: &str = "ignored: a container has one interface for all its networks";
-const NO_FIXED_ADDRESS: &str =
-    "ignored, as in docker stack deploy: other services reach this service by its name";
+const ONE_INTERFACE: &str =
+    "not supported: remove it; Skein configures one interface for all networks of a container";
 const AS_SERVICE: &str =
     "not supported: run it as a service, and pass the service name to clients in an environment variable";
 const DEVICES: &str = "request node devices instead: x-skein: { devices: { gpu: 1 } }";
@@ -92,7 +88,7 @@ pub const TOP: KeyTable = &[
 pub const TOP_EXTENSION: KeyTable = &[("availability", Read)];
 
 pub const SERVICE: KeyTable = &[
-    ("annotations", Ignored("ignored: use labels")),
+    ("annotations", Inert),
     ("attach", Read),
     (
         "blkio_config",
@@ -101,9 +97,9 @@ pub const SERVICE: KeyTable = &[
     ("build", Read),
     ("cap_add", Sets("cap_add", Texts(|spec| &mut spec.cap_add))),
     ("cap_drop", Sets("cap_drop", Texts(|spec| &mut spec.cap_drop))),
-    ("cgroup", Ignored(AS_STACK)),
-    ("cgroup_parent", Ignored(AS_STACK)),
-    ("cgroupns_mode", Ignored(AS_STACK)),
+    ("cgroup", Only("private")),
+    ("cgroup_parent", Refused(LIMITS)),
+    ("cgroupns_mode", Only("private")),
     ("command", Sets("command", Words(|spec| &mut spec.command))),
     ("configs", Read),
     ("container_name", Read),
@@ -125,13 +121,13 @@ pub const SERVICE: KeyTable = &[
     ("dns", Sets("dns", Texts(|spec| &mut spec.dns))),
     ("dns_opt", Sets("dns_options", Texts(|spec| &mut spec.dns_options))),
     ("dns_search", Sets("dns_search", Texts(|spec| &mut spec.dns_search))),
-    ("domainname", Ignored(AS_STACK)),
+    ("domainname", Refused("not supported: write the full name in hostname instead")),
     ("entrypoint", Sets("entrypoint", Words(|spec| &mut spec.entrypoint))),
     ("env_file", Read),
     ("environment", Read),
     ("expose", Read),
     ("extends", Read),
-    ("external_links", Ignored(AS_STACK)),
+    ("external_links", Refused("not supported: join a network of the other service instead")),
     ("extra_hosts", Read),
     ("gpus", Read),
     ("group_add", Sets("groups", Texts(|spec| &mut spec.groups))),
@@ -145,7 +141,7 @@ pub const SERVICE: KeyTable = &[
     ("labels", Sets("labels", Pairs(|spec| &mut spec.labels))),
     ("links", Read),
     ("logging", Read),
-    ("mac_address", Ignored(AS_STACK)),
+    ("mac_address", Refused(ONE_INTERFACE)),
     ("mem_limit", Read),
     ("mem_reservation", Read),
     ("mem_swappiness", Read),
@@ -165,7 +161,7 @@ pub const SERVICE: KeyTable = &[
     ("profiles", Read),
     ("models", Refused(AS_SERVICE)),
     ("provider", Refused(AS_SERVICE)),
-    ("pull_refresh_after", Ignored("ignored: set pull_policy to control when an image is pulled")),
+    ("pull_refresh_after", Inert),
     ("pull_policy", Read),
     ("read_only", Sets("read_only", Flag(|spec| &mut spec.read_only))),
     ("restart", Read),
@@ -187,7 +183,7 @@ pub const SERVICE: KeyTable = &[
     ("ulimits", Read),
     ("use_api_socket", Refused("not supported: mount /var/run/docker.sock under volumes instead")),
     ("user", Sets("user", Text(|spec| &mut spec.user))),
-    ("userns_mode", Ignored(AS_STACK)),
+    ("userns_mode", Only("host")),
     ("uts", Refused("not supported: set hostname instead")),
     ("volume_driver", Refused("not supported: set the volume's driver under the top-level volumes instead")),
     ("volumes", Read),
@@ -220,7 +216,7 @@ pub const DEVICE_REQUEST: KeyTable = &[
     ("count", Read),
     ("device_ids", Read),
     ("driver", Read),
-    ("options", Ignored("ignored: the node's driver has its default options")),
+    ("options", Refused("not supported: remove it; the node's driver has its default options")),
 ];
 pub const DEPLOY: KeyTable = &[
     ("endpoint_mode", Read),
@@ -432,7 +428,7 @@ pub const MOUNT_BIND: KeyTable = &[
     ("create_host_path", Read),
     ("propagation", Read),
     ("recursive", Refused("not supported: remove it; submounts are always included")),
-    ("selinux", Ignored("ignored: label the path on the node with chcon")),
+    ("selinux", Inert),
 ];
 pub const MOUNT_VOLUME: KeyTable = &[("labels", Read), ("nocopy", Read), ("subpath", Read)];
 pub const MOUNT_TMPFS: KeyTable = &[("mode", Read), ("size", Read)];
@@ -480,27 +476,27 @@ pub const SECRET: KeyTable = &[
 pub const CONFIG_MOUNT: KeyTable =
     &[("gid", Read), ("mode", Read), ("source", Read), ("target", Read), ("uid", Read)];
 pub const NETWORK: KeyTable = &[
-    ("attachable", Ignored("ignored: start one-off containers with skein run SERVICE -- COMMAND")),
+    ("attachable", Inert),
     ("driver", Read),
-    ("driver_opts", Ignored("ignored: use the cluster settings networking.encryption and networking.mtu")),
+    ("driver_opts", Read),
     ("enable_ipv4", Read),
     ("enable_ipv6", Read),
     ("external", Read),
     ("internal", Read),
-    ("ipam", Ignored("ignored: addresses come from the cluster setting networking.instance_addresses")),
+    ("ipam", Read),
     ("labels", Read),
     ("name", Read),
 ];
 pub const ATTACHMENT: KeyTable = &[
     ("aliases", Read),
-    ("driver_opts", Ignored(ONE_INTERFACE)),
-    ("gw_priority", Ignored(ONE_INTERFACE)),
-    ("interface_name", Ignored(ONE_INTERFACE)),
-    ("ipv4_address", Ignored(NO_FIXED_ADDRESS)),
-    ("ipv6_address", Ignored(NO_FIXED_ADDRESS)),
-    ("link_local_ips", Ignored(NO_FIXED_ADDRESS)),
-    ("mac_address", Ignored(AS_STACK)),
-    ("priority", Ignored(ONE_INTERFACE)),
+    ("driver_opts", Refused(ONE_INTERFACE)),
+    ("gw_priority", Inert),
+    ("interface_name", Refused(ONE_INTERFACE)),
+    ("ipv4_address", Read),
+    ("ipv6_address", Read),
+    ("link_local_ips", Refused(ONE_INTERFACE)),
+    ("mac_address", Refused(ONE_INTERFACE)),
+    ("priority", Inert),
 ];
 
 /// Reports every key of a map that is not simply read. Extensions (`x-*`) are skipped, except `x-skein`, which must not
@@ -513,7 +509,10 @@ pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut Dia
         match support(keys, &entry.key) {
             Some(Read | Sets(..) | Inert) => {}
             Some(_) if is_without_effect(&entry.value) => {}
-            Some(Ignored(reason)) => report.warn(at, &path, reason),
+            Some(Only(value)) if entry.value.as_str() == Some(value) => {}
+            Some(Only(value)) => {
+                report.error(at, &path, format!("only {value} is supported: remove the key"))
+            }
             Some(Refused(reason)) => report.error(at, &path, reason),
             None if entry.key == "x-skein" => {
                 report.error(
@@ -544,12 +543,7 @@ fn is_without_effect(node: &YamlNode) -> bool {
         YamlValue::List(items) => items.is_empty(),
         YamlValue::Map(entries) => entries.is_empty(),
         YamlValue::Scalar(scalar) => {
-            // 0.0.0.0 means all addresses, which is also the effect of ignoring the key.
-            let is_every_address =
-                scalar.text.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
-            is_every_address
-                || scalar.text.is_empty()
-                || matches!(scalar.meaning(), ScalarValue::Null | ScalarValue::Bool(false))
+            scalar.text.is_empty() || matches!(scalar.meaning(), ScalarValue::Null | ScalarValue::Bool(false))
         }
     }
 }

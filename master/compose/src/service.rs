@@ -87,20 +87,18 @@ pub fn read(
     }
     let is_project = around.files.variables.is_project;
     let (published, exposed) = (section.get("ports"), section.get("expose"));
-    let ports::ServicePorts { ports, loopback, private: private_ports, unnumbered, ranges } =
+    let ports::ServicePorts { ports, loopback, bound: bound_ports, unnumbered, ranges } =
         ports::read(published.as_ref(), exposed.as_ref(), is_project, &mut origins, report);
     let mut spec = ServiceSpec { ports, ..ServiceSpec::new(service_name(around.stack, key), container) };
     spec.labels.insert(STACK_LABEL.to_owned(), around.stack.to_owned());
     if is_project {
         spec.restart.condition = RestartCondition::OnFailure;
-    } else {
-        networks::warn_of_mode(&section, report);
     }
     networks::read(key, &section, around.networks, &mut spec, &mut origins, report);
     (spec.availability, spec.update.order) = (around.availability, around.availability.default_order());
     let deploy = section.get("deploy");
     let roles = deploy.map(|field| deploy::read(&field, &mut spec, &mut origins, report)).unwrap_or_default();
-    restart(&section, is_project, &mut spec, report);
+    restart(&section, &mut spec, report);
     if spec.mode.is_job() && spec.restart.condition == RestartCondition::None {
         // The leader would otherwise retry the job with new instances. `x-skein.job` can allow that.
         spec.job.backoff_limit = 0;
@@ -141,7 +139,7 @@ pub fn read(
             .map(|field| depends_on::restarting(&field, around.files.variables.is_project, report))
             .unwrap_or_default(),
         roles,
-        private_ports,
+        bound_ports,
         unnumbered_ports: unnumbered,
         has_default_restart: section.get("restart").is_none() && !has_restart_policy(&section),
         origins,
@@ -248,31 +246,29 @@ fn has_restart_policy(section: &Section<'_>) -> bool {
         .is_some_and(|deploy| deploy.get("restart_policy").is_some())
 }
 
-/// Uses `restart` if `deploy.restart_policy` is absent, as `docker stack deploy` does.
-fn restart(section: &Section<'_>, is_project: bool, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
+/// Uses `restart` if `deploy.restart_policy` is absent, as Docker Compose does.
+fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
     let Some(field) = section.get("restart") else { return };
-    let has_policy = has_restart_policy(section);
     let Some(text) = field.text(report) else { return };
-    let attempts = text.strip_prefix("on-failure:").map(str::parse::<u32>);
-    match (text.as_str(), attempts) {
-        ("no" | "false" | "always" | "unless-stopped" | "on-failure", _) | (_, Some(Ok(_))) if has_policy => {
-            field.warn(report, "ignored: deploy.restart_policy is set");
-        }
-        ("no" | "false", _) if is_project => spec.restart.condition = RestartCondition::None,
-        ("no" | "false", _) => field.warn(
-            report,
-            "ignored, as in docker stack deploy: set deploy.restart_policy.condition: none instead",
-        ),
-        ("always" | "unless-stopped", _) if spec.mode.is_job() => {}
-        ("always" | "unless-stopped", _) => spec.restart.condition = RestartCondition::Any,
-        ("on-failure", _) => spec.restart.condition = RestartCondition::OnFailure,
+    let written = match (text.as_str(), text.strip_prefix("on-failure:").map(str::parse::<u32>)) {
+        ("no" | "false", _) => (RestartCondition::None, None),
+        ("always" | "unless-stopped", _) if !spec.mode.is_job() => (RestartCondition::Any, None),
+        ("always" | "unless-stopped" | "on-failure", _) => (RestartCondition::OnFailure, None),
         (_, Some(Ok(attempts))) => {
-            spec.restart.condition = RestartCondition::OnFailure;
-            spec.restart.max_attempts = Some(attempts).filter(|attempts| *attempts > 0);
+            (RestartCondition::OnFailure, Some(attempts).filter(|attempts| *attempts > 0))
         }
         _ => {
-            field.error(report, format!("{text:?} is not one of no, always, unless-stopped, on-failure[:N]"));
+            return field
+                .error(report, format!("{text:?} is not one of no, always, unless-stopped, on-failure[:N]"));
         }
+    };
+    let policy = &mut spec.restart;
+    if !has_restart_policy(section) {
+        (policy.condition, policy.max_attempts) = written;
+    } else if written.0 == RestartCondition::None && policy.condition != RestartCondition::None {
+        field.error(report, "deploy.restart_policy would restart the service: remove one of them");
+    } else if written.0 != policy.condition || (written.1.is_some() && written.1 != policy.max_attempts) {
+        field.warn(report, "ignored: deploy.restart_policy is set");
     }
 }
 

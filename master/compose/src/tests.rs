@@ -10,6 +10,7 @@ mod document;
 mod errors;
 mod expansion;
 mod images;
+mod key_effects;
 mod multiple_files;
 mod networks;
 mod overlapping_paths;

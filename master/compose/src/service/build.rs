@@ -11,13 +11,12 @@ use crate::{
     field::{Field, Section},
     keys::{
         self,
-        KeySupport::{Ignored, Inert, Read},
+        KeySupport::{Inert, Read, Refused},
         KeyTable,
     },
 };
 
-const OWN_BUILD: &str = "ignored: to use it, run docker build and skein image push";
-const NO_ATTESTATIONS: &str = "ignored: attestations are not sent to the cluster";
+const OWN_BUILD: &str = "not supported: run docker build and skein image push instead";
 
 pub const KEYS: KeyTable = &[
     ("additional_contexts", Read),
@@ -27,23 +26,23 @@ pub const KEYS: KeyTable = &[
     ("context", Read),
     ("dockerfile", Read),
     ("dockerfile_inline", Read),
-    ("entitlements", Ignored(OWN_BUILD)),
+    ("entitlements", Refused(OWN_BUILD)),
     ("extra_hosts", Read),
     ("isolation", Inert),
     ("labels", Read),
     ("network", Read),
     ("no_cache", Read),
     ("platforms", Read),
-    ("privileged", Ignored(OWN_BUILD)),
-    ("provenance", Ignored(NO_ATTESTATIONS)),
+    ("privileged", Refused(OWN_BUILD)),
+    ("provenance", Inert),
     ("pull", Read),
-    ("sbom", Ignored(NO_ATTESTATIONS)),
+    ("sbom", Inert),
     ("secrets", Read),
     ("shm_size", Read),
     ("ssh", Read),
     ("tags", Read),
     ("target", Read),
-    ("ulimits", Ignored(OWN_BUILD)),
+    ("ulimits", Refused(OWN_BUILD)),
 ];
 
 /// Keys whose values are passed on unchanged.

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
     field::{Field, Section},
-    keys::{self, USE_COMPOSE},
+    keys,
 };
 
 /// The kernel's default for `cpu_period`, in microseconds.
@@ -44,8 +44,7 @@ pub fn read(
                 (name, options.memory_swap_bytes) = ("memory_swap_bytes", swap(&field, report));
             }
             "cpu_quota" => cpu_quota(&field, section.get("cpu_period"), spec, report),
-            "platform" if is_project => platform(&field, spec, report),
-            "platform" => field.warn(report, USE_COMPOSE),
+            "platform" => platform(&field, spec, report),
             _ => continue,
         }
         origins.add(format!("spec.container.options.{name}"), &field.path, field.node.at);
@@ -118,9 +117,6 @@ fn gpu(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<GenericRequest
             (_, Some(ids)) => u32::try_from(ids.one_or_more().len()).ok(),
             _ => None,
         };
-    }
-    if count.is_none() {
-        item.warn(report, "each instance gets one GPU: set count for more");
     }
     let count = count.map_or(1, |count| u16::try_from(count).unwrap_or(u16::MAX));
     let millis = if count == 1 { GPU_SHARE } else { WHOLE_MILLIS };

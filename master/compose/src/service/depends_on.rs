@@ -85,10 +85,11 @@ pub fn restarting(field: &Field<'_>, is_project: bool, report: &mut DiagnosticRe
     let Some(section) = field.map() else { return Vec::new() };
     let restarting = section.all().filter_map(|(name, field)| {
         let restart = field.map()?.get("restart")?;
-        if !is_project {
-            restart.warn(report, keys::USE_COMPOSE);
+        let restarts = field.node.flag("restart") == Some(true);
+        if restarts && !is_project {
+            restart.error(report, "not supported in a stack: remove it, or deploy with skein compose up");
         }
-        (field.node.flag("restart") == Some(true)).then(|| name.to_owned())
+        restarts.then(|| name.to_owned())
     });
     restarting.collect()
 }

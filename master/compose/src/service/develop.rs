@@ -46,7 +46,6 @@ pub fn read(
 ) -> Option<Vec<WatchRule>> {
     let Some(field) = service.get("develop") else { return Some(Vec::new()) };
     if !files.variables.is_project {
-        field.warn(report, keys::USE_COMPOSE);
         return Some(Vec::new());
     }
     let mut own = DiagnosticReport::default();

@@ -1,7 +1,7 @@
 //! Reads the keys that change a container's isolation: `shm_size`, `security_opt`, `privileged`, `devices`, `pid` and
 //! `ipc`.
 //!
-//! Invariant: an unsupported value causes a warning, not an error, because `docker stack deploy` ignores these keys.
+//! Invariant: an unsupported value is an error. The masters decide whether the caller may grant access to the node.
 
 use skein_common::service::{ContainerSpec, HostAccess, HostDevice};
 
@@ -13,23 +13,23 @@ use crate::{
 
 pub fn read(
     section: &Section<'_>,
-    is_project: bool,
     container: &mut ContainerSpec,
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
 ) {
-    let mut problems = DiagnosticReport::default();
     let mut access = HostAccess::default();
     for (key, field) in section.all().filter(|(_, field)| !field.is_null() && field.node.as_str() != Some(""))
     {
-        let (report, was_isolated) = (&mut problems, access == HostAccess::default());
+        let was_isolated = access == HostAccess::default();
         match key {
             "shm_size" => container.shm_bytes = field.bytes(report).filter(|bytes| *bytes > 0),
             "privileged" => access.privileged = field.boolean(report).unwrap_or_default(),
             // See `relations`.
-            "pid" if is_project && field.node.as_str().is_some_and(|mode| mode.starts_with("service:")) => {}
-            "pid" => access.pid = is_host(&field, report),
-            "ipc" => access.ipc = is_host(&field, report),
+            "pid" if field.node.as_str().is_some_and(|mode| mode.starts_with("service:")) => {}
+            // It only permits `ipc: service:NAME`, which is rejected.
+            "ipc" if field.node.as_str() == Some("shareable") => {}
+            "pid" => access.pid = is_host(&field, "host or service:NAME", report),
+            "ipc" => access.ipc = is_host(&field, "host or private", report),
             "devices" => {
                 access.devices = field.one_or_more().iter().filter_map(|item| device(item, report)).collect();
             }
@@ -45,17 +45,12 @@ pub fn read(
         }
     }
     container.host_access = access.boxed();
-    for problem in problems.into_diagnostics() {
-        if let Some(at) = problem.at {
-            report.warn(at, &problem.path, format!("ignored: {}", problem.message));
-        }
-    }
 }
 
-fn is_host(field: &Field<'_>, report: &mut DiagnosticReport) -> bool {
+fn is_host(field: &Field<'_>, supported: &str, report: &mut DiagnosticReport) -> bool {
     let mode = field.text(report);
     if !matches!(mode.as_deref(), None | Some("host" | "private")) {
-        field.error(report, "only host is supported, and pid: service:NAME with skein compose");
+        field.error(report, format!("this mode is not supported: use {supported}"));
     }
     mode.as_deref() == Some("host")
 }
@@ -72,7 +67,7 @@ fn security_option(
     match (name, value) {
         ("no-new-privileges", "" | "true" | "false") => container.no_new_privileges = value != "false",
         _ if HostAccess::is_security_option(&option) => return Some(option),
-        _ => item.error(report, "use no-new-privileges, seccomp=unconfined, apparmor=PROFILE or label=VALUE"),
+        _ => item.error(report, "this option is not supported: use no-new-privileges, seccomp=unconfined, apparmor=PROFILE or label=VALUE"),
     }
     None
 }

@@ -1,6 +1,6 @@
-//! Reads `networks` and `network_mode`. The masters warn if their cluster cannot apply them.
+//! Reads `networks` and `network_mode`. The masters decide whether their cluster can apply them.
 //!
-//! Invariant: a service on the `none` network is rejected, because its node could still reach it in Skein.
+//! See `stack/relations.rs` for the modes other than `host`, and `stack/fixed_addresses.rs` for `ipam`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,13 @@ use skein_common::service::{NetworkAttachment, ServiceSpec};
 use crate::{
     diagnostic::{DiagnosticReport, SourcePosition, origin::FieldOrigins},
     field::{Field, Section},
-    keys::{self, USE_COMPOSE},
+    keys,
     yaml::YamlValue,
 };
 
 const DRIVERS: [&str; 2] = ["overlay", "bridge"];
+/// They only tune an interface that Skein does not create. Other options can restrict or encrypt traffic.
+const INERT_OPTIONS: [&str; 2] = ["com.docker.network.driver.mtu", "com.docker.network.bridge.name"];
 const DEFAULT: &str = "default";
 
 #[derive(Debug, Default)]
@@ -67,6 +69,16 @@ fn definition(
             format!("the driver {text} is not supported: remove it, as Skein routes all networks"),
         );
     }
+    let options = section.get("driver_opts").and_then(|field| field.free_section(report));
+    for (_, option) in options.iter().flat_map(Section::all).filter(|(name, _)| !INERT_OPTIONS.contains(name))
+    {
+        option.error(report, "not supported: remove it; the cluster's networking settings, such as networking.encryption, apply to all networks");
+    }
+    if let Some(field) = section.get("enable_ipv4")
+        && field.boolean(report) == Some(false)
+    {
+        field.error(report, "only true is supported: remove the key");
+    }
     // The old syntax: external: { name: host }.
     let old = section.get("external").and_then(|field| field.map());
     let mut flag = |key| section.get(key).and_then(|field| field.boolean(report)).unwrap_or(false);
@@ -80,7 +92,7 @@ fn definition(
 
 fn reject_none(key: &str, network: &NetworkAttachment, field: &Field<'_>, report: &mut DiagnosticReport) {
     if network.name == "none" {
-        let remedy = "give the service a network of its own with internal: true";
+        let remedy = "set network_mode: none instead";
         field.error(report, format!("{key} disables networking, which is not supported: {remedy}"));
     }
 }
@@ -121,7 +133,7 @@ pub fn read(
     }
     if spec.networking.host {
         if let Some(field) = field.filter(|_| !networks.is_empty()) {
-            field.warn(report, "ignored, except for host: a service in the host network cannot join others");
+            field.error(report, "a service in the host network cannot join others: remove one of them");
         }
     } else if networks != [NetworkAttachment { aliases: spec.aliases.clone(), ..implicit }] {
         spec.networking.networks = networks;
@@ -132,14 +144,6 @@ fn has_host_mode(section: &Section<'_>, origins: &mut FieldOrigins, report: &mut
     let Some(field) = section.get("network_mode") else { return false };
     origins.add("spec.networking.host", &field.path, field.node.at);
     field.text(report).is_some_and(|mode| mode == "host")
-}
-
-/// Warns about a `network_mode` that only projects support.
-pub fn warn_of_mode(section: &Section<'_>, report: &mut DiagnosticReport) {
-    let Some(field) = section.get("network_mode") else { return };
-    if field.node.as_str().is_some_and(|mode| !["", "host"].contains(&mode)) {
-        field.warn(report, USE_COMPOSE);
-    }
 }
 
 /// Sorted by name. Keys that refer to the same network are merged.

@@ -1,7 +1,7 @@
 //! Reads `ports`: `[published:]target[/protocol]` with ranges, or the long form.
 //!
-//! Invariant: a port on a loopback address is closed to other machines. See `stack/deployed.rs` for the private address
-//! of a project's port. Any other bind address causes a warning.
+//! Invariant: a port with an address is open at no other address, except for 127.0.0.1. See `stack/deployed.rs` for
+//! addresses other than loopback.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -21,9 +21,6 @@ use crate::{
 
 /// A larger range is treated as a mistake. The cluster has the same limit for the ports of a service.
 const MAX_RANGE: u16 = 1024;
-const ADDRESS_IGNORED: &str = "is ignored, as in docker stack deploy: the port is open on all addresses of \
-    every node. If only services in the cluster use it, remove it here: they reach it by the service name. To \
-    open ports on only one address of each node, start the agents with --ingress-address";
 const PROTOCOLS: [(&str, Protocol); 2] = [("tcp", Protocol::Tcp), ("udp", Protocol::Udp)];
 
 #[derive(Debug, Default)]
@@ -31,8 +28,8 @@ pub struct ServicePorts {
     pub ports: Vec<PortSpec>,
     /// The published ports that are on a loopback address: 127.0.0.1, or `::1`, which includes it.
     pub loopback: BTreeMap<(Protocol, u16), IpAddr>,
-    /// The ports of a project that are on the address of a private network.
-    pub private: Vec<(PortSpec, IpAddr)>,
+    /// The ports that are on one other address.
+    pub bound: Vec<(PortSpec, IpAddr)>,
     /// The container ports that a project lists under `ports`, but only without a published number.
     pub unnumbered: BTreeSet<(Protocol, u16)>,
     /// The ranges that a project publishes for one container port, as `REPLICA_PORTS_LABEL` lists them.
@@ -49,7 +46,7 @@ pub fn read(
     report: &mut DiagnosticReport,
 ) -> ServicePorts {
     let mut found: Vec<(PortSpec, String, SourcePosition)> = Vec::new();
-    let (mut loopback, mut private, mut ranges) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+    let (mut loopback, mut bound, mut ranges) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
     // The published ports at 127.0.0.1, and the items that ask for one elsewhere.
     let (mut at_localhost, mut elsewhere) = (BTreeSet::new(), Vec::new());
     for item in ports.and_then(|field| field.items(report)).unwrap_or_default() {
@@ -75,10 +72,8 @@ pub fn read(
                 let known = loopback.entry(number).or_insert(IpAddr::V4(Ipv4Addr::LOCALHOST));
                 *known = ipv6_loopback.unwrap_or(*known);
             }
-        } else if let Some(address) = address.filter(|address| is_project && is_private(*address)) {
-            private.extend(ports.iter().map(|port| (*port, address)));
         } else if let Some(address) = address.filter(|address| !address.is_unspecified()) {
-            item.warn(report, format!("the address {address} {ADDRESS_IGNORED}"));
+            bound.extend(ports.iter().map(|port| (*port, address)));
         }
         if address.is_some_and(|address| address.is_unspecified()) {
             // The same port is often listed for 0.0.0.0 and for ::.
@@ -121,7 +116,7 @@ pub fn read(
         origins.add(format!("spec.ports[{position}]"), path, *at);
     }
     let ports = found.into_iter().map(|(port, _, _)| port).collect();
-    ServicePorts { ports, loopback, private, unnumbered, ranges }
+    ServicePorts { ports, loopback, bound, unnumbered, ranges }
 }
 
 fn replica_range(item: &[PortSpec]) -> Option<String> {
@@ -142,16 +137,6 @@ fn unnumbered<'a>(ports: impl Iterator<Item = &'a PortSpec>) -> BTreeSet<(Protoc
 /// Validation rejects a service that already has too many ports. Each port repeats the path of its item.
 fn may_grow(known: usize, item: &Field<'_>, added: usize, report: &DiagnosticReport) -> bool {
     known <= usize::from(MAX_RANGE) && report.budget.charge(item.path.len() * added).is_some()
-}
-
-/// Includes 100.64.0.0/10, which VPNs such as Tailscale use.
-const fn is_private(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => {
-            address.is_private() || address.is_link_local() || matches!(address.octets(), [100, 64..=127, ..])
-        }
-        IpAddr::V6(address) => address.is_unique_local() || address.is_unicast_link_local(),
-    }
 }
 
 /// Limits the `loopback` ports to their addresses, except those that the label of a stored file leaves open.

@@ -38,7 +38,7 @@ pub fn read(
     if let Some(field) = section.get("entrypoint").filter(|_| is_project && container.entrypoint.is_empty()) {
         // One empty word removes the image's entrypoint, but also its command.
         if container.command.is_empty() {
-            field.warn(report, "ignored: to remove the image's entrypoint, also set command");
+            field.error(report, "to remove the image's entrypoint, also set command");
         } else {
             container.entrypoint.push(String::new());
         }
@@ -46,7 +46,7 @@ pub fn read(
     container.logging = section.get("logging").and_then(|field| logging(&field, origins, report));
     container.pull =
         section.get("pull_policy").and_then(|field| pull_policy(&field, report)).unwrap_or_default();
-    isolation::read(section, is_project, container, origins, report);
+    isolation::read(section, container, origins, report);
     container.extra_hosts =
         section.get("extra_hosts").map(|field| extra_hosts(&field, report)).unwrap_or_default();
     container.ulimits = section.get("ulimits").map(|field| ulimits(&field, report)).unwrap_or_default();
@@ -82,9 +82,6 @@ fn logging(
     let section = field.section(keys::LOGGING, report)?;
     origins.add("spec.container.logging", &field.path, field.node.at);
     let driver = section.get("driver").and_then(|field| field.text(report)).unwrap_or_default();
-    if driver == "none" {
-        field.warn(report, "skein logs will show no output");
-    }
     let options = section.get("options").map(|field| field.labels(report)).unwrap_or_default();
     Some(LoggingConfig { driver, options })
 }

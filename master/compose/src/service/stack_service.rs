@@ -21,8 +21,8 @@ pub struct StackService {
     pub restarts_with: Vec<String>,
     /// Indexes of the constraints in the spec that come from Swarm's `node.role`.
     pub roles: Vec<usize>,
-    /// The ports that the file binds to the address of a private network.
-    pub private_ports: Vec<(PortSpec, IpAddr)>,
+    /// The ports that the file binds to one address other than loopback.
+    pub bound_ports: Vec<(PortSpec, IpAddr)>,
     /// The container ports for which the file asks for any free port.
     pub unnumbered_ports: BTreeSet<(Protocol, u16)>,
     /// The files say nothing about restarts.

@@ -159,10 +159,7 @@ pub fn mounts(
         found.extend(mount.map(|mount| (mount, item.path.clone(), item.node.at)));
     }
     for item in section.get("tmpfs").map(|field| field.one_or_more()).unwrap_or_default() {
-        found.extend(
-            tmpfs(&item, files.variables.is_project, report)
-                .map(|mount| (mount, item.path.clone(), item.node.at)),
-        );
+        found.extend(tmpfs(&item, report).map(|mount| (mount, item.path.clone(), item.node.at)));
     }
     for (position, (_, path, at)) in found.iter().enumerate() {
         origins.add(format!("spec.container.mounts[{position}]"), path, *at);
@@ -177,8 +174,8 @@ pub fn charge(Mount { source, target, options, .. }: &Mount, budget: &Budget) ->
     budget.charge_map(&options.labels)
 }
 
-/// `/path`, or `/path:size=64m,mode=1777`. A project can also set options such as `exec`.
-fn tmpfs(item: &Field<'_>, is_project: bool, report: &mut DiagnosticReport) -> Option<Mount> {
+/// `/path`, or `/path:size=64m,mode=1777,exec`.
+fn tmpfs(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<Mount> {
     let text = item.text(report)?;
     let (target, rest) = text.split_once(':').unwrap_or((&text, ""));
     let mut options = MountOptions::default();
@@ -194,10 +191,10 @@ fn tmpfs(item: &Field<'_>, is_project: bool, report: &mut DiagnosticReport) -> O
                     item.error(report, format!("{mode:?} is not a valid mode: use a value such as 1777"));
                 }
             },
-            _ if is_project && is_tmpfs_flag(option) => options.tmpfs_flags.push(option.to_owned()),
-            _ => match TMPFS_DEFAULTS.iter().find(|(default, _)| is_project && *default == option) {
+            _ if is_tmpfs_flag(option) => options.tmpfs_flags.push(option.to_owned()),
+            _ => match TMPFS_DEFAULTS.iter().find(|(default, _)| *default == option) {
                 Some((_, opposite)) => options.tmpfs_flags.retain(|flag| flag != opposite),
-                None => item.warn(report, format!("the option {option} is ignored")),
+                None => item.error(report, format!("the option {option} is not supported: remove it")),
             },
         }
     }
@@ -237,11 +234,8 @@ fn short(
             "rw" => mount.read_only = false,
             "nocopy" => mount.options.no_copy = true,
             kind if PROPAGATIONS.contains(&kind) => mount.options.propagation = kind.to_owned(),
-            "z" | "Z" if files.variables.is_project && !source.starts_with('/') => {}
-            "z" | "Z" => item.warn(
-                report,
-                format!("the option {word} is ignored: on nodes with SELinux, label a bind mount's source with chcon -R -t container_file_t"),
-            ),
+            // Without a new label, SELinux only denies more.
+            "z" | "Z" => {}
             other if HARMLESS_OPTIONS.contains(&other) => {}
             other => item.error(
                 report,
@@ -363,10 +357,7 @@ fn long(
     if let Some(field) = section.get("bind").and_then(|field| field.map()?.get("create_host_path"))
         && field.boolean(report) == Some(true)
     {
-        mount.options.create = files.variables.is_project;
-        if !mount.options.create {
-            field.warn(report, "ignored, as in docker stack deploy: the path must exist on the node");
-        }
+        mount.options.create = true;
     }
     Some(mount)
 }

@@ -107,21 +107,22 @@ impl Stack {
         }
     }
 
-    /// Limits a project's ports that Docker Compose would keep private: to their private address, or to loopback
-    /// if the service is only in internal networks. Returns warnings.
-    pub(crate) fn limit_private_ports(&mut self) -> Vec<Diagnostic> {
+    /// Limits each port to the address in the file, or to loopback if it belongs to a project's service that is only
+    /// in internal networks. Returns warnings.
+    pub(crate) fn limit_ports(&mut self) -> Vec<Diagnostic> {
         let (is_project, mut found) = (self.is_project, Vec::new());
-        for (index, service) in self.services.iter_mut().enumerate().filter(|_| is_project) {
-            let (is_internal, mut addresses) = (service.spec.networking.is_internal(), Vec::new());
+        for (index, service) in self.services.iter_mut().enumerate() {
+            let (is_internal, mut addresses) =
+                (is_project && service.spec.networking.is_internal(), Vec::new());
             for (position, port) in service.spec.ports.iter_mut().enumerate() {
                 let Some(mut own) = address_in(&service.spec.balance, port) else { continue };
-                let (number, private) = (own.port, service.private_ports.iter().find(|one| one.0 == *port));
-                let limit = private.map(|one| one.1).or(is_internal.then_some(Ipv4Addr::LOCALHOST.into()));
+                let (number, bound) = (own.port, service.bound_ports.iter().find(|one| one.0 == *port));
+                let limit = bound.map(|one| one.1).or(is_internal.then_some(Ipv4Addr::LOCALHOST.into()));
                 if let Some(limit) = limit.filter(|_| own.address.is_none()) {
                     own.address = Some(limit);
                     // Only the balancer can listen at one address.
                     port.publish = PortPublishing::Ingress { port: Some(number) };
-                    if private.is_none() {
+                    if bound.is_none() {
                         let message = format!(
                             "port {number} is open only at {limit}, because the service is only in internal \
                              networks: to open it, add a network that is not internal"

@@ -11,7 +11,7 @@ use skein_common::{
 };
 
 use super::{Stack, image_pins::DeployedSpecs};
-use crate::{StackService, diagnostic::Diagnostic, service::ports::published};
+use crate::{StackService, service::ports::published};
 
 /// The port numbers that these services need on nodes.
 pub fn used_by<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<u16> {
@@ -24,30 +24,20 @@ pub fn used_by<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<u16
 }
 
 impl Stack {
-    /// Returns a warning for each service that gets a new port.
-    pub(crate) fn choose_ports(&mut self, deployed: &DeployedSpecs, used: &BTreeSet<u16>) -> Vec<Diagnostic> {
+    pub(crate) fn choose_ports(&mut self, deployed: &DeployedSpecs, used: &BTreeSet<u16>) {
         let mut used = used | &used_by(self.services.iter().map(|one| &one.spec));
-        let mut warnings = Vec::new();
-        for (index, service) in
-            self.services.iter_mut().enumerate().filter(|(_, one)| !one.spec.mode.is_job())
-        {
-            if let Some(port) = service.choose_ports(deployed.get(&service.spec.name), &mut used).first() {
-                warnings.push(format!(
-                    "services[{index}].ports: a port without a published number is open only at 127.0.0.1: to open it \
-                     to other machines, write PUBLISHED:{port}"
-                ));
-            }
+        for service in self.services.iter_mut().filter(|one| !one.spec.mode.is_job()) {
+            service.choose_ports(deployed.get(&service.spec.name), &mut used);
         }
-        warnings.iter().map(|warning| self.locate_warning(warning)).collect()
     }
 }
 
 impl StackService {
-    /// Returns the container ports that have a new number. A port stays unpublished if no number is free.
-    pub fn choose_ports(&mut self, before: Option<&ServiceSpec>, used: &mut BTreeSet<u16>) -> Vec<u16> {
-        let (spec, mut chosen) = (&mut self.spec, Vec::new());
+    /// A port stays unpublished if no number is free.
+    pub fn choose_ports(&mut self, before: Option<&ServiceSpec>, used: &mut BTreeSet<u16>) {
+        let spec = &mut self.spec;
         if spec.networking.host || spec.networking.is_internal() {
-            return chosen;
+            return;
         }
         // Projects start at different numbers, because `used` lacks concurrent deployments and hidden stacks.
         let hash = spec.name.bytes().fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
@@ -66,7 +56,6 @@ impl StackService {
             let earlier = before.iter().flat_map(|old| &old.ports).filter(|old| target(old) == target(port));
             let kept = earlier.filter_map(published).find(|number| FREE_PORTS.contains(number));
             let number = kept.or_else(|| candidates.find(|number| used.insert(*number)));
-            chosen.extend((kept.is_none() && number.is_some()).then_some(port.container_port));
             let loopback = &mut spec.balance.loopback_ports;
             loopback.retain(|old| Some(*old) != published(port));
             loopback.extend(number);
@@ -74,6 +63,5 @@ impl StackService {
             spec.labels.extend(number.map(|_| (FREE_PORTS_LABEL.to_owned(), "true".to_owned())));
             port.publish = PortPublishing::Ingress { port: number };
         }
-        chosen
     }
 }

@@ -67,7 +67,7 @@ impl Stack {
     /// Adapts the specs to the cluster. Appends to `warnings` even if it fails.
     ///
     /// # Errors
-    /// When `volumes_from` would mount an empty volume.
+    /// When a service refers to a fixed address, or `volumes_from` would mount an empty volume.
     pub fn adapt(
         &mut self,
         facts: &DeploymentFacts,
@@ -77,10 +77,10 @@ impl Stack {
         warnings
             .extend(self.drop_unmatched_roles(RoleCounts::count(node_roles.iter().map(Option::as_deref))));
         warnings.extend(self.docker_socket_warnings(node_roles.len()));
-        warnings.extend(self.ignored_subnet_warnings());
+        self.check_fixed_addresses()?;
         self.check_volumes_from(deployed)?;
-        warnings.extend(self.limit_private_ports());
-        warnings.extend(self.choose_ports(deployed, used_ports));
+        warnings.extend(self.limit_ports());
+        self.choose_ports(deployed, used_ports);
         self.keep_restarts(deployed);
         warnings.extend(self.complete_restart_policies(deployed));
         self.reserve_names(deployed);

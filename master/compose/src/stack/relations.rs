@@ -16,7 +16,6 @@ use crate::{
     budget::{Budget, VALUE_BYTES},
     diagnostic::{Diagnostic, DiagnosticReport},
     field::{Field, Section},
-    keys::USE_COMPOSE,
     names::{self, service_name},
     service::{depends_on, extension::ServiceNameResolver, volumes},
 };
@@ -77,16 +76,9 @@ impl<'a> Relations<'a> {
                     self.follow(service, other, !is_bound);
                 }
             }
-            if !self.is_project {
-                let fields = ["container_name", "links"].iter().filter_map(|name| self.field(key, name));
-                fields
-                    .filter(|field| !field.one_or_more().is_empty())
-                    .for_each(|field| field.warn(report, USE_COMPOSE));
-                continue;
-            }
             self.network_mode(service, report);
-            self.check_name_servers(key, report);
-            if let Some(name) = self.text(key, "container_name") {
+            // In a stack, it is only an alias.
+            if let Some(name) = self.text(key, "container_name").filter(|_| self.is_project) {
                 service.spec.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name.to_owned());
             }
             let mut named: Vec<_> = (self.field(key, "container_name").into_iter())
@@ -134,26 +126,6 @@ impl<'a> Relations<'a> {
         }
     }
 
-    /// Fixed addresses are ignored, so nothing responds at that of the project's own name server.
-    fn check_name_servers(&self, key: &str, report: &mut DiagnosticReport) {
-        for item in self.items(key, "dns") {
-            let Some(server) = item.node.as_str() else { continue };
-            let owner = self.sections.keys().find(|other| {
-                let networks =
-                    self.field(other, "networks").into_iter().flat_map(|field| field.node.entries());
-                networks
-                    .filter_map(|network| network.value.get("ipv4_address")?.as_str())
-                    .any(|own| own == server)
-            });
-            if let Some(owner) = owner {
-                item.warn(report, format!(
-                    "{owner} does not get the fixed address {server}, so this server resolves no external names: remove \
-                     it to use the node's name servers"
-                ));
-            }
-        }
-    }
-
     fn network_mode(&self, service: &mut StackService, report: &mut DiagnosticReport) {
         let Some(field) = self.field(&service.key, "network_mode") else { return };
         let other = match field.node.as_str().unwrap_or_default() {
@@ -177,24 +149,25 @@ impl<'a> Relations<'a> {
         other.into_iter().for_each(|other| self.follow(service, other, true));
     }
 
-    /// Applies `pid: service:NAME`. A value that cannot work is only a warning, and yields to the dependencies
-    /// of [`Self::connect`].
+    /// Applies `pid: service:NAME`. Call it after [`Self::connect`].
     pub fn share_processes(&self, services: &mut [StackService], report: &mut DiagnosticReport) {
         let positions: BTreeMap<_, _> = services.iter().map(|one| one.key.clone()).zip(0..).collect();
-        for position in (0..services.len()).filter(|_| self.is_project) {
+        for position in 0..services.len() {
             let key = &services[position].key;
             let Some(field) = self.field(key, "pid") else { continue };
             let Some(other) = field.node.as_str().and_then(|mode| mode.strip_prefix("service:")) else {
                 continue;
             };
             if !self.sections.contains_key(other) {
-                field.warn(report, format!("ignored: {other} is not an active service of this project"));
+                field.error(report, format!("{other} is not an active service of this project"));
             } else if self.text(other, "pid") == Some("host") {
-                field.warn(report, format!("ignored: {other} shares the node's processes, so use pid: host"));
+                field.error(report, format!("{other} shares the node's processes: use pid: host instead"));
             } else if required_by(other, services, &positions, &report.budget).contains(key.as_str()) {
-                field.warn(
+                field.error(
                     report,
-                    format!("ignored: {other} would have to start first, but it depends on {key}"),
+                    format!(
+                        "{other} would have to start first, but it depends on {key}: remove that dependency"
+                    ),
                 );
             } else {
                 let service = &mut services[position];

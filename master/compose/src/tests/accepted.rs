@@ -68,15 +68,6 @@ fn questionable_values_are_accepted_with_a_warning() {
         assert_eq!(found, expected, "{body}");
         stack(&web(body));
     }
-    let found = findings(&web(
-        "ports: ['10.0.0.1:80:80', { target: 81, host_ip: '2001:db8::1' }, { target: 82, host_ip: 0.0.0.0 }]",
-    ));
-    assert!(
-        found.starts_with("4:13: warning: services.web.ports[0]: the address 10.0.0.1 is ignored"),
-        "{found}"
-    );
-    assert!(found.contains("services.web.ports[1]: the address 2001:db8::1 is ignored"), "{found}");
-    assert!(!found.contains("ports[2]"), "{found}");
     let two = format!("{}---\n[ what follows is not even read", web(""));
     assert!(
         findings(&two).ends_with("a second document starts here: everything from this line on is ignored")

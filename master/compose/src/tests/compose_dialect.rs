@@ -135,14 +135,12 @@ fn processes_are_shared_only_with_a_service_that_has_its_own() {
     let read = |keys: &str| project(&format!("services: {{ db: *a, side: {{ <<: *a, {keys} }} }}"));
     let shared = read("pid: 'service:db'");
     assert_eq!(spec(&shared, "side").container.options().processes_of, "shop_db");
-    let through = project("services: { db: { <<: *a, pid: host }, side: { <<: *a, pid: 'service:db' } }");
-    for ignored in [through, read("pid: 'service:absent'")] {
-        assert_eq!(spec(&ignored, "side").container.options().processes_of, "");
-    }
+    let through = try_project("services: { db: { <<: *a, pid: host }, side: { <<: *a, pid: 'service:db' } }");
+    assert!(through.unwrap_err().contains("use pid: host"));
 }
 
 #[test]
-fn shared_processes_yield_to_a_dependency_on_the_sidecar() {
+fn shared_processes_conflict_with_a_dependency_on_the_sidecar() {
     for services in [
         "app: { <<: *a, depends_on: [side] }, side: { <<: *a, pid: 'service:app' }",
         "side: { <<: *a, pid: 'service:app' }, app: { <<: *a, depends_on: [side] }",
@@ -151,12 +149,8 @@ fn shared_processes_yield_to_a_dependency_on_the_sidecar() {
         "app: { <<: *a, pid: 'service:side' }, side: { <<: *a, pid: 'service:app' }",
         "app: { <<: *a, pid: 'service:app' }",
     ] {
-        let file = format!("services: {{ {services} }}");
-        let (stack, plain) = (project(&file), project(&file.replace(", pid: 'service:app'", "")));
-        for service in &plain.services {
-            assert_eq!(spec(&stack, &service.key), &service.spec, "{services}");
-        }
-        assert!(lines(&stack.warnings).contains("pid: ignored: app would have to start first"), "{services}");
+        let found = try_project(&format!("services: {{ {services} }}")).unwrap_err();
+        assert!(found.contains("pid: app would have to start first"), "{services}: {found}");
     }
 }
 
@@ -309,6 +303,7 @@ fn known_failures_are_found_before_anything_is_deployed() {
         ("a: { <<: *a, network_mode: 'service:b' }", "b is not an active service"),
         ("a: { <<: *a, links: ['b:c'] }, b: *a, c: *a", "c is also a name of c"),
         ("a: { <<: *a, network_mode: none, ports: ['80:80'] }", "cannot publish ports"),
+        ("a: { <<: *a, entrypoint: [] }", "also set command"),
         ("a: { <<: *a, volumes_from: [b] }, b: *a", "b has no volumes"),
         ("a: { <<: *a, platform: wasi/wasm }", "nodes run Linux containers"),
         ("a: { <<: *a, memswap_limit: 1g }", "memswap_limit: includes the memory"),
@@ -460,7 +455,7 @@ fn a_project_opens_no_port_that_docker_keeps_private() {
         ("'1:1'", "back", Some("127.0.0.1")),
         ("'127.0.0.1:1:1'", "back", Some("127.0.0.1")),
         ("'[::1]:1:1', '127.0.0.1:1:1'", "default", Some("::1")),
-        ("'203.0.113.1:1:1'", "default", None),
+        ("'203.0.113.1:1:1'", "default", Some("203.0.113.1")),
         ("'1:1', '127.0.0.1:1:1/udp'", "default", None),
         ("'1:1', '10.0.0.1:1:1/udp'", "default", None),
     ] {
@@ -468,7 +463,7 @@ fn a_project_opens_no_port_that_docker_keeps_private() {
             "networks: {{ back: {{ internal: true }} }}
 services: {{ db: {{ <<: *a, ports: [{ports}], networks: [{network}] }} }}"
         ));
-        stack.limit_private_ports();
+        stack.limit_ports();
         let address = spec(&stack, "db").balance.address_of(Tcp, 1);
         assert_eq!(address, limit.map(|limit| limit.parse::<std::net::IpAddr>().unwrap()), "{ports}");
     }
@@ -509,17 +504,6 @@ services:
     );
     let shares = ["web", "cache"].map(|key| spec(&stack, "db").shares_project_data_with(spec(&stack, key)));
     assert_eq!(shares, [true, false]);
-}
-
-#[test]
-fn a_name_server_at_an_ignored_fixed_address_is_reported() {
-    let stack = project(
-        "services:
-  web: { <<: *a, dns: [192.0.2.1, 192.0.2.2] }
-  unbound: { <<: *a, networks: { default: { ipv4_address: 192.0.2.2 } } }",
-    );
-    let found = lines(&stack.warnings);
-    assert!(found.contains("dns[1]: unbound does not get") && !found.contains("dns[0]"), "{found}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ const FROM_SWARM: &str = include_str!("../../../../docs/start/swarm.md");
 const COMPOSE_KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/compose.md");
 
 /// The sections of a Compose file: the prefix of their keys, and the keys.
-const PARTS: [(&str, KeyTable); 36] = [
+pub(super) const PARTS: [(&str, KeyTable); 36] = [
     ("", keys::TOP),
     ("services.NAME.", keys::SERVICE),
     ("build.", crate::service::build::KEYS),
@@ -85,10 +85,10 @@ fn extension_reference_examples_parse() {
     }
 }
 
-/// Returns the page's tables of supported, ignored and rejected keys.
+/// Returns the page's tables of keys that are read, without effect, and rejected.
 fn tables() -> String {
     let mut read = "## Keys that are read\n\n| Part of the file | Keys |\n|---|---|\n".to_owned();
-    let (mut ignored, mut refused) = (Vec::new(), Vec::new());
+    let (mut inert, mut refused) = (Vec::new(), Vec::new());
     for (part, keys) in PARTS {
         let names: Vec<String> =
             keys.iter().filter(|(_, fate)| fate.is_read()).map(|(name, _)| format!("`{name}`")).collect();
@@ -99,22 +99,22 @@ fn tables() -> String {
         };
         let _ = writeln!(read, "| {shown} | {} |", names.join(", "));
         for (name, fate) in keys {
-            let (table, reason) = match fate {
-                KeySupport::Read | KeySupport::Sets(..) => continue,
-                KeySupport::Inert => {
-                    (&mut ignored, "no effect in Docker on Linux either, so there is no warning")
+            let key = format!("`{part}{name}`");
+            match fate {
+                KeySupport::Read | KeySupport::Sets(..) => {}
+                KeySupport::Inert => inert.push(format!("- {key}\n")),
+                KeySupport::Only(value) => {
+                    inert.push(format!("- {key} with the value `{value}`; others are rejected\n"))
                 }
-                KeySupport::Ignored(reason) => {
-                    (&mut ignored, reason.trim_start_matches("ignored").trim_start_matches([':', ',', ' ']))
+                KeySupport::Refused(reason) => {
+                    refused.push((key, reason.trim_start_matches("not supported: ")))
                 }
-                KeySupport::Refused(reason) => (&mut refused, reason.trim_start_matches("not supported: ")),
-            };
-            table.push((format!("`{part}{name}`"), reason));
+            }
         }
     }
-    let (ignored, refused) = (rows_by_reason(&ignored), rows_by_reason(&refused));
+    let (inert, refused) = (inert.concat(), rows_by_reason(&refused));
     format!(
-        "{read}\n## Keys that are ignored\n\n| Keys | Reason |\n|---|---|\n{ignored}\n\
+        "{read}\n## Keys without effect\n\n{inert}\n\
          ## Keys that are rejected\n\n| Keys | What to do |\n|---|---|\n{refused}"
     )
 }

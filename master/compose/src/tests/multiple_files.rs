@@ -67,12 +67,12 @@ fn a_later_build_section_keeps_the_earlier_context() {
 
 #[test]
 fn diagnostics_refer_to_the_correct_file() {
-    let broken = "services:\n  web:\n    imgae: x\n    domainname: x\n  db: { image: y,  replicas: 2 }\n";
-    let found = read_both(&web("domainname: x"), broken).unwrap_err();
+    let broken = "services:\n  web:\n    imgae: x\n    x-skien: x\n  db: { image: y,  replicas: 2 }\n";
+    let found = read_both(&web("x-skien: x"), broken).unwrap_err();
     assert_eq!(
         lines(&found),
         "b.yaml:3:5: services.web.imgae: unknown key; did you mean image?\n\
-         b.yaml:4:5: warning: services.web.domainname: ignored, as in docker stack deploy\n\
+         b.yaml:4:5: warning: services.web.x-skien: is ignored: did you mean x-skein?\n\
          b.yaml:5:20: services.db.replicas: unknown key; replicas goes under deploy"
     );
     assert_eq!(lines(&read_both("services: {}", "[").unwrap_err()).split(':').next(), Some("b.yaml"));

@@ -73,16 +73,38 @@ fn an_invalid_ipv6_flag_is_an_error() {
 }
 
 #[test]
-fn a_variable_with_an_ignored_subnet_is_named_once() {
+fn a_fixed_address_is_rejected_only_if_the_project_refers_to_it() {
+    for (settings, reference) in [
+        (
+            "environment: { TRUST: '[\"loopback\",\"172.28.0.0/16\"]' }",
+            "16 is used in services.app.environment.TRUST:",
+        ),
+        ("environment: { RULE: 'allow:172.28.1.0/24' }", "16 is used in services.app.environment.RULE:"),
+        ("command: [curl, 'http://172.28.0.5:80/a']", "172.28.0.5 is used in services.app.command[1]:"),
+        ("extra_hosts: ['db:172.28.0.5']", "172.28.0.5 is used in services.app.extra_hosts"),
+        ("environment: { PEER: '[fd00::7]:80' }", "fd00::/64 is used in services.app.environment.PEER:"),
+        ("environment: { WIDER: 172.28.0.0/15, OTHER: 172.29.0.5, VERSION: 1.172.28.0.5 }", ""),
+    ] {
+        let stack = compose_dialect::project(&format!(
+            "services:
+  app: {{ <<: *a, {settings} }}
+  db: {{ <<: *a, networks: {{ default: {{ ipv4_address: 172.28.0.5 }} }} }}
+networks: {{ default: {{ ipam: {{ config: [{{ subnet: 172.28.0.0/16 }}, {{ subnet: 'fd00::/64' }}] }} }} }}"
+        ));
+        let found = lines(&stack.check_fixed_addresses().err().unwrap_or_default());
+        assert!(found.contains(reference) && found.is_empty() == reference.is_empty(), "{settings}: {found}");
+        assert_eq!(stack.warnings, []);
+    }
+}
+
+#[test]
+fn a_config_can_refer_to_a_subnet() {
     let stack = compose_dialect::project(
-        "services:
-  app: { <<: *a, environment: { TRUST: '[\"loopback\",\"172.28.0.0/16\"]', OTHER: 172.28.0.0/160 } }
-  web: { <<: *a, environment: { TRUST: 172.28.0.0/16, RULE: 'allow:172.28.0.0/16' } }
-networks: { default: { ipam: { config: [{ subnet: 172.28.0.0/16 }, { subnet: 172.29.0.0/16 }] } } }",
+        "services: { app: { <<: *a, configs: [proxy] } }
+configs: { proxy: { content: 'set_real_ip_from 172.28.0.0/16;' } }
+networks: { default: { ipam: { config: [{ subnet: 172.28.0.0/16 }] } } }",
     );
-    let found = lines(&stack.ignored_subnet_warnings());
-    assert_eq!(found.lines().count(), 1, "{found}");
-    assert!(found.contains("warning: networks.default.ipam: ") && found.contains(" RULE, TRUST "), "{found}");
+    assert!(lines(&stack.check_fixed_addresses().unwrap_err()).contains("is used in configs.proxy"));
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn shorthands_equal_their_deploy_keys() {
 }
 
 #[test]
-fn isolation_keys_are_read_and_never_reject_a_file() {
+fn isolation_keys_are_read() {
     let container =
         only("shm_size: 1m\nsecurity_opt: ['no-new-privileges:true']\nprivileged: false").container;
     assert_eq!(
@@ -132,12 +132,6 @@ fn isolation_keys_are_read_and_never_reject_a_file() {
         ("security_opt: ['label:user:x']", "security_opt label=user:x"),
     ] {
         assert_eq!(only(key).container.host_access.unwrap().settings(), [setting]);
-    }
-    for key in
-        ["pid: service:db", "shm_size: much", "devices: [a.com/gpu=all]", "security_opt: [seccomp=a.json]"]
-    {
-        assert_eq!(only(key), only(""));
-        assert!(findings(&web(key)).contains(": ignored: "), "{key}");
     }
 }
 

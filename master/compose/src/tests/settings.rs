@@ -59,10 +59,7 @@ fn parses_mount_options() {
     assert_eq!(options(4), MountOptions { size_bytes: 64 << 20, mode: 0o700, ..none() });
     assert_eq!(options(5), MountOptions { labels: map(&[("a", "b")]), ..none() });
     assert_eq!(options(6), MountOptions { size_bytes: 1024, mode: 0o755, ..none() });
-    assert_eq!(
-        lines(&stack.warnings).replace("compose.yaml:", ""),
-        "11:13: warning: services.web.tmpfs[0]: the option noexec is ignored"
-    );
+    assert_eq!(stack.warnings, []);
 }
 
 #[test]
@@ -92,11 +89,7 @@ fn aliases_from_all_networks_apply_to_the_service() {
     let networks = "networks:\n  back: { internal: true, ipam: { driver: default } }\n  front:\n";
     let file = web(body) + networks;
     assert_eq!(stack(&file).services[0].spec.aliases, ["Store.example", "store"]);
-    assert_eq!(
-        findings(&file),
-        "6:49: warning: services.web.networks.front.priority: ignored: a container has one interface for all its networks\n\
-         8:27: warning: networks.back.ipam: ignored: addresses come from the cluster setting networking.instance_addresses"
-    );
+    assert_eq!(findings(&file), "");
     assert!(
         findings(&web("networks: { default: { aliases: [a b] } }"))
             .contains("\"a b\" is not a valid DNS name")
@@ -113,7 +106,7 @@ fn parses_logging_and_other_engine_settings() {
     assert_eq!((logging.driver.as_str(), logging.options["max-file"].as_str()), ("local", "5"));
     assert_eq!((container.oom_score_adj, container.pull), (-500, PullPolicy::Always));
     for (body, finding) in [
-        ("logging: { driver: none }", "warning: services.web.logging: skein logs will show no output"),
+        ("logging: { driver: none }", ""),
         ("oom_score_adj: 2000", "services.web.oom_score_adj: 2000 is not between -1000 and 1000"),
         ("deploy: { endpoint_mode: vip }", ""),
         ("pull_policy: if_not_present", ""),
@@ -174,7 +167,7 @@ fn restart_applies_only_without_a_restart_policy() {
         ("unless-stopped", RestartCondition::Any, None),
         ("on-failure", RestartCondition::OnFailure, None),
         ("on-failure:3", RestartCondition::OnFailure, Some(3)),
-        ("'no'", RestartCondition::Any, None),
+        ("'no'", RestartCondition::None, None),
     ] {
         let restart = only(&format!("restart: {text}")).restart;
         assert_eq!((restart.condition, restart.max_attempts), (condition, attempts), "{text}");
