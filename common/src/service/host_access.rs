@@ -1,7 +1,6 @@
 //! Container settings that remove part of the isolation from the node.
 //!
-//! Invariant: masters drop these settings from a spec unless the cluster allows them. Earlier versions ignored them, so
-//! an existing file must neither gain access to the node nor fail to deploy after an upgrade.
+//! The masters reject these settings unless the caller may grant them.
 
 use serde::{Deserialize, Serialize};
 

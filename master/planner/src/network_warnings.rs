@@ -1,4 +1,6 @@
 //! Warns about the parts of a spec that work only with routed networks, or that cut off the clients of a service.
+//!
+//! A cluster with host ports rejects internal networks and the host network. They cause a warning during the switch.
 
 use std::collections::BTreeSet;
 

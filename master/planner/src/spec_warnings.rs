@@ -27,15 +27,6 @@ pub fn spec_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     sleep(spec, &mut words);
     routes(state, spec, &mut words);
     words.extend(crate::data_placement::proxy_backends::warning(state, spec));
-    if let Some(access) =
-        spec.container.host_access.as_ref().filter(|_| !state.settings().config.allow_host_access)
-    {
-        words.push(format!(
-            "spec.container.host_access: ignored ({}): an admin can allow access to nodes with \
-             skein cluster config --set containers.host_access=true",
-            access.settings().join(", ")
-        ));
-    }
     // One node that can run the service rules out every warning, and that is usually the first.
     let can_run = |node: &Node| {
         node.satisfies(&spec.placement.constraints) && node_warnings(vec![node], spec).is_empty()

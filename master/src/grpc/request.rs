@@ -1,5 +1,6 @@
 //! What all handlers do with a request: decode it, forward it to the leader, and read or change the state.
 
+pub(super) mod admission;
 pub(super) mod audit_details;
 pub mod decode;
 mod etag;

@@ -57,7 +57,7 @@ async fn joining_a_foreign_network_needs_permission_once_networks_exist() {
     let mut on_host = in_shop("shop_web");
     on_host.networking.host = true;
     assert!(apply(&deployer, joining("public")).await.unwrap().contains("not isolated"));
-    assert!(apply(&deployer, on_host.clone()).await.unwrap().contains("host network is ignored"));
+    assert!(apply(&deployer, on_host.clone()).await.unwrap_err().message().contains("host network"));
 
     let networking =
         Some(v1::NetworkingConfig { mode: v1::NetworkMode::Prepared.into(), ..Default::default() });

@@ -281,11 +281,33 @@ async fn the_file_describes_omitted_services_for_longer_than_the_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deployment_warns_of_the_host_access_that_it_drops() {
+async fn host_access_applies_only_if_the_caller_may_grant_it() {
     let cluster = SecuredCluster::start().await;
-    let mut client = StackServiceClient::new(cluster.root());
-    let warnings = client.deploy_stack(web("privileged: true")).await.unwrap().into_inner().warnings;
-    assert!(warnings.iter().any(|text| text.contains("ignored (privileged)")), "{warnings:?}");
+    let (admin, operator) =
+        (log_in(&cluster, v1::Role::Admin).await, log_in(&cluster, v1::Role::Operator).await);
+    let project = |keys: &str| {
+        in_dialect(v1::ComposeDialect::Project, &format!("services: {{ web: {{ <<: *a, {keys} }} }}"))
+    };
+    let is_rejected = async |channel, request| {
+        deploy(channel, request).await.unwrap_err().message().contains("containers.host_access=true")
+    };
+    assert!(is_rejected(&admin, web("privileged: true")).await, "a stack needs the setting");
+
+    deploy(&operator, project("user: a")).await.unwrap();
+    assert!(is_rejected(&operator, project("user: a, privileged: true")).await);
+    let granted = deploy(&admin, project("user: a, privileged: true")).await.unwrap();
+    assert_ne!(changes(&granted), [v1::DeployedChange::Unchanged]);
+    deploy(&operator, project("user: b, privileged: true")).await.unwrap();
+    assert!(is_rejected(&operator, project("user: b, privileged: true, pid: host")).await);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_with_host_ports_rejects_internal_networks() {
+    let cluster = SecuredCluster::start().await;
+    let file = "services: { web: { image: nginx } }\nnetworks: { default: { internal: true } }";
+    let rejected = deploy(&log_in(&cluster, v1::Role::Admin).await, upload(file)).await.unwrap_err();
+    assert!(rejected.message().contains("internal networks isolate nothing"), "{rejected}");
     cluster.stop().await;
 }
 

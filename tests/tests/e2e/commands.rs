@@ -79,7 +79,6 @@ const TOOLS: &str = "services:
     environment: { MODE: live }
     shm_size: 7m
     security_opt: [no-new-privileges]
-    devices: ['/dev/null:/dev/extra']
     volumes: ['./shop.yaml:/sent:ro']
     deploy: { update_config: { monitor: 0s } }
     x-skein: { send_files: true }
@@ -116,7 +115,7 @@ pub async fn one_off_commands_have_the_settings_of_their_service() -> Result<()>
     running_containers(&cluster, 1).await?;
 
     cluster.skein(&["cluster", "config", "--set", "containers.host_access=true"]).await?;
-    cluster.deploy("shop", TOOLS).await?;
+    cluster.deploy("shop", &format!("{TOOLS}    devices: ['/dev/null:/dev/extra']\n")).await?;
     cluster.skein(&["run", "shop_web", "cat", "/dev/extra"]).await?;
 
     cluster.skein(&["stack", "rm", "shop"]).await?;

@@ -15,7 +15,7 @@ use skein_common::{
     Revision, ServiceId, Violations,
     access::{Caller, Role},
     cluster::{ClusterConfig, NetworkMode},
-    service::{ServiceNetworking, ServiceSpec},
+    service::ServiceSpec,
 };
 use skein_master_consensus::{raft::fnv1a, store::Store};
 use skein_master_state::{
@@ -25,7 +25,7 @@ use skein_master_state::{
 };
 use skein_proto::v1;
 
-use super::{audit_details, etag, read, reserved};
+use super::{admission, audit_details, etag, read, reserved};
 use crate::{current_call, grpc::response::view::parse_etag, status::CallError};
 
 /// Maximum encoded size of a service spec.
@@ -136,24 +136,6 @@ impl RequestValidator {
 /// Gives each user separate request IDs.
 fn key_of_user(user: &str, key: RequestKey) -> RequestKey {
     RequestKey { id: format!("{}\u{1f}@{user}", key.id), ..key }
-}
-
-/// Removes the spec's access to its nodes, unless the cluster allows it.
-pub fn drop_host_access(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
-    if spec.container.host_access.is_some() && !state.settings().config.allow_host_access {
-        Arc::make_mut(spec).container.host_access = None;
-    }
-}
-
-/// Removes what the cluster does not allow or use from a spec. `state` must be current.
-pub fn adapt_to_cluster(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
-    drop_host_access(state, spec);
-
-    // Files that were accepted with host ports then need no new permission, and the switch to routed networks activates
-    // nothing that was not authorized.
-    if !spec.networking.is_default() && state.network_mode() == NetworkMode::HostPorts {
-        Arc::make_mut(spec).networking = ServiceNetworking::default();
-    }
 }
 
 /// Hashes domain values rather than wire messages, because their maps are ordered and their defaults are filled in.
@@ -377,7 +359,7 @@ async fn prepare(store: &Store, kind: &mut CommandKind) -> Result<(), CallError>
     {
         // This master may not have seen the latest settings.
         store.linearize().await?;
-        adapt_to_cluster(&store.snapshot(), spec);
+        admission::admit(&store.snapshot(), &current_call::caller(), spec).into_result(())?;
     }
     current_call::record(|details| audit_details::of_command(details, &store.snapshot(), kind));
     Ok(())

@@ -26,10 +26,9 @@ impl Api {
         &self,
         request: v1::PlanServicesRequest,
     ) -> Result<v1::PlanServicesResponse, CallError> {
-        let mut specs = specs(request.specs)?;
+        let specs = specs(request.specs)?;
         let state = read::complete_state(&self.store, v1::Consistency::Linearizable.into()).await?;
         authorize_specs(&state, &specs)?;
-        specs.iter_mut().for_each(|spec| crate::grpc::request::write::drop_host_access(&state, spec));
         let (visible, mut remove) = (read::visible(state.clone()), Vec::new());
         for reference in &request.remove {
             remove.push(read::service(&visible, reference)?.id);

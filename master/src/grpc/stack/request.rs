@@ -26,11 +26,15 @@ use tonic::Status;
 
 use super::lifecycle::optional_duration;
 use crate::{
+    current_call,
     grpc::{
         Api,
         access::secret,
         console::compose,
-        request::write::{RequestValidator, WriteOptions, adapt_to_cluster},
+        request::{
+            admission,
+            write::{RequestValidator, WriteOptions},
+        },
     },
     status::CallError,
 };
@@ -113,7 +117,7 @@ impl Api {
         deploy.id_seed = rand::random();
         let mut warnings = self.seal_secrets(state, &mut deploy, secrets)?;
         let requested = deploy.services.clone();
-        warnings.extend(adapt_to_stack(state, &mut deploy, MAX_DEPLOYMENT_BYTES - bytes));
+        warnings.extend(adapt_to_stack(state, &mut deploy, MAX_DEPLOYMENT_BYTES - bytes)?);
         restart_rules(renewal).apply(state, &mut deploy, self.store.now());
         Ok(DecodedDeployment { deploy, write, requested, warnings })
     }
@@ -247,7 +251,12 @@ pub(super) fn upload_digest(upload: &v1::ReadComposeRequest) -> Digest {
 }
 
 /// Applies what depends on the state, and so must not enter the request's fingerprint. Returns warnings.
-fn adapt_to_stack(state: &ClusterState, deploy: &mut DeployStack, spare_bytes: usize) -> Vec<String> {
+fn adapt_to_stack(
+    state: &ClusterState,
+    deploy: &mut DeployStack,
+    spare_bytes: usize,
+) -> Result<Vec<String>, Violations> {
+    let (caller, mut rejected) = (current_call::caller(), Violations::default());
     let (changed, mut warnings) = (state.changed_by_hand(&deploy.stack), Vec::new());
     for (position, spec) in deploy.services.iter_mut().enumerate() {
         if changed.contains(spec.name.as_str()) {
@@ -256,13 +265,13 @@ fn adapt_to_stack(state: &ClusterState, deploy: &mut DeployStack, spare_bytes: u
                 spec.name
             ));
         }
-        adapt_to_cluster(state, spec);
+        add_under(&mut rejected, "services", position, admission::admit(state, &caller, spec));
     }
     let whole = stored_file::for_command(state, deploy);
     if whole.len() <= deploy.info.compose_file.len() + spare_bytes {
         deploy.info.compose_file = whole;
     }
-    warnings
+    rejected.into_result(warnings)
 }
 
 /// `compose.yaml:3:5 services.web.image`.
