@@ -2595,8 +2595,8 @@ pub struct PoolsConfig {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ContainersConfig {
-    /// Whether services can use ContainerSpec.host_access. Otherwise, it is dropped with a warning when a service is
-    /// created or updated. Only an admin can enable it. Default: false.
+    /// Whether all stacks can use ContainerSpec.host_access. Otherwise, only an admin can add it, and only to a Compose
+    /// project. Only an admin can enable it. Default: false.
     #[prost(bool, optional, tag = "1")]
     pub host_access: ::core::option::Option<bool>,
 }
@@ -8082,7 +8082,8 @@ pub struct ContainerSpec {
     /// Prevents processes from gaining privileges, for example through setuid files.
     #[prost(bool, tag = "72")]
     pub no_new_privileges: bool,
-    /// The container's access to its node. Requires the cluster setting containers.host_access.
+    /// The container's access to its node. Adding any is rejected without the cluster setting containers.host_access,
+    /// unless an admin deploys a Compose project.
     #[prost(message, optional, tag = "73")]
     pub host_access: ::core::option::Option<HostAccess>,
     /// Starts the process only when a client attaches to it, and stops it when that client disconnects. Only for jobs.
