@@ -20,8 +20,14 @@ pub fn admit(state: &ClusterState, caller: &Caller, spec: &mut Arc<ServiceSpec>)
         found.add("spec.container.host_access", message);
     }
     if !spec.networking.is_default() && state.network_mode() == NetworkMode::HostPorts {
+        // The spec does not say whether an external network is internal.
+        let networks = &spec.networking.networks;
+        let is_internal = !networks.is_empty()
+            && networks
+                .iter()
+                .all(|one| one.internal || state.network(&one.name).is_some_and(|known| known.internal));
         for (is_set, field, setting) in [
-            (spec.networking.is_internal(), "networks", "internal networks isolate nothing"),
+            (is_internal, "networks", "internal networks isolate nothing"),
             (spec.networking.host, "host", "the host network is not available"),
         ] {
             if is_set {
