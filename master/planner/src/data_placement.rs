@@ -188,10 +188,16 @@ impl<'a> Replica<'a> {
     /// Whether its successor must run where its data is, whatever happens to that node.
     #[must_use]
     pub fn follows_data(self) -> bool {
+        self.service.spec.has_local_volumes() || self.node_of_tying_data().is_some()
+    }
+
+    /// The node whose recorded data ties the replica. That includes an anonymous volume which only an earlier image
+    /// declared, because a rollback needs it.
+    #[must_use]
+    pub fn node_of_tying_data(self) -> Option<NodeId> {
         let Self { state, service, slot } = self;
         let latest = state.volumes().latest_data(service, service.generation, slot);
-        service.spec.has_local_volumes()
-            || latest.is_some_and(|data| state.volumes().ties(data, &service.spec))
+        latest.filter(|data| state.volumes().ties(data, &service.spec)).map(|data| data.node)
     }
 
     /// Where the replica's data binds it.

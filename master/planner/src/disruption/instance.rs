@@ -53,12 +53,15 @@ impl Assessment<'_> {
         let (service, own) = (self.state.service(instance.service)?, self.state.spec_of(instance)?);
         let (latest, replica) = (&service.spec, Replica { state: self.state, service, slot: instance.slot });
         let is_tied = replica.tied_node().is_some_and(|node| instance.node == Some(node));
+        let is_at_data = || replica.node_of_tying_data().is_some_and(|node| instance.node == Some(node));
         let (obstacle, reason) = match declared_obstacle(latest, own) {
             Some(found) => found,
             None if is_tied => {
                 (Obstacle::InstanceData, "it must run next to a service that stays at its project's home")
             }
-            None if self.has_data(instance, own) => (Obstacle::InstanceData, "it has data on its node"),
+            None if self.has_data(instance, own) || is_at_data() => {
+                (Obstacle::InstanceData, "it has data on its node")
+            }
             None if proxy_backends::tied_node(self.state, latest)
                 .is_some_and(|node| instance.node == Some(node)) =>
             {

@@ -19,7 +19,9 @@ impl SimCluster {
         };
         // The replica's container is the holder's, and not that of an earlier attempt to replace it.
         let earlier = state.instances_in(own.service, own.slot).filter(|one| {
-            one.created_revision < own.created_revision && own.beside.is_none_or(|holder| holder == one.id)
+            let is_attempt = one.beside.is_some() && !one.history.iter().any(|step| step.ready);
+            one.created_revision < own.created_revision
+                && own.beside.map_or(!is_attempt, |holder| holder == one.id)
         });
         let predecessor = earlier
             .max_by_key(|one| one.created_revision)
