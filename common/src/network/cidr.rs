@@ -34,7 +34,7 @@ impl Cidr {
         self.0.contains(&other.0)
     }
 
-    /// What remains of this range without the `holes`. A range within a hole stays whole, as does that of all addresses.
+    /// What remains without the `holes`. A range within a hole stays whole, as does that of all addresses.
     #[must_use]
     pub fn without(self, holes: &[Ipv4Network]) -> Vec<Self> {
         let holes = holes.iter().filter_map(|hole| IpNet::new(hole.base().into(), hole.prefix()).ok());
