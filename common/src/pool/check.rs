@@ -104,8 +104,8 @@ impl ProviderSpec {
 
 impl HetznerProvider {
     /// Every server has a public address, and Hetzner filters nothing by default.
-    pub const NO_FIREWALL: &str = "firewalls is required, or the pool's machines would serve every published port to the \
-        internet: create a firewall at Hetzner, list its name in the pool's file, and run skein pool apply";
+    pub const NO_FIREWALL: &str = "firewalls is required, or the pool's machines would serve every published \
+        port to the internet: create a firewall at Hetzner, list it in the pool's file, and run skein pool apply";
 
     fn check(&self, pool: &str, found: &mut Violations) {
         if pool.contains(['_', '.']) || pool.ends_with('-') {

@@ -85,7 +85,7 @@ pub async fn run(app: &App, command: ConfigCommand) -> Result<(), Failure> {
             match config.spec {
                 Some(spec) if args.content && spec.content == REDACTED.as_bytes() => {
                     Err(Failure::Failed(format!(
-                        "only users who may change a stack that uses config {} can read its content\nnext: skein whoami",
+                        "only users who may change config {} or its services can read it\nnext: skein whoami",
                         spec.name
                     )))
                 }
