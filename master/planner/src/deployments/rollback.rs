@@ -1,7 +1,7 @@
 //! Builds the deployment that returns a stack to an earlier one.
 //!
-//! Invariant: the target has succeeded, so its `pre_start` steps and jobs have run and are not repeated. A rollback keeps
-//! the stricter access rules of both versions.
+//! Invariant: the target has succeeded, so its `pre_start` steps and jobs have run and are not repeated. A rollback
+//! keeps the stricter access rules of both versions.
 
 use std::{collections::BTreeSet, sync::Arc};
 

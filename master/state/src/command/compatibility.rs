@@ -13,7 +13,7 @@
 
 use skein_common::service::{BackupMethod, ContainerSpec, ServiceSpec, rollout::RolloutControl};
 
-use super::{Command, CommandKind, RecoveryCommand, RolloutVerdict};
+use super::{Command, CommandKind, Plan, RecoveryCommand, RolloutVerdict};
 use crate::{
     access::AccessCommand,
     feature_level::FeatureLevel,
@@ -45,20 +45,12 @@ pub fn required_level(command: &Command) -> FeatureLevel {
             let work = task.iter().map(|task| level_of_work(&task.work));
             effects.iter().map(level_of_effect).chain(work).fold(FeatureLevel::FLOOR, Ord::max)
         }
-        CommandKind::Plan(plan) if !plan.kept_volumes.is_empty() => FeatureLevel::EIGHTH,
-        CommandKind::Plan(plan)
-            if plan.rollouts.iter().any(|step| step.verdict == RolloutVerdict::Revert) =>
-        {
-            FeatureLevel::EIGHTH
-        }
-        CommandKind::ControlRollout { control: RolloutControl::Revert { .. }, .. }
-        | CommandKind::Recovery(RecoveryCommand::SuspendTokens | RecoveryCommand::ConfirmTokens) => {
-            FeatureLevel::EIGHTH
-        }
-        CommandKind::AbandonNode { id: _, expected: _ } | CommandKind::Data(DataCommand::Release(_)) => {
-            FeatureLevel::EIGHTH
-        }
-        CommandKind::Access(AccessCommand::SetSecret { keeps_results: true, .. }) => FeatureLevel::EIGHTH,
+        CommandKind::Plan(plan) => level_of_plan(plan),
+        CommandKind::AbandonNode { id: _, expected: _ }
+        | CommandKind::ControlRollout { control: RolloutControl::Revert { .. }, .. }
+        | CommandKind::Data(DataCommand::Release(_))
+        | CommandKind::Recovery(RecoveryCommand::SuspendTokens | RecoveryCommand::ConfirmTokens)
+        | CommandKind::Access(AccessCommand::SetSecret { keeps_results: true, .. }) => FeatureLevel::EIGHTH,
         CommandKind::Access(_)
         | CommandKind::Alerts(_)
         | CommandKind::Autoscale { decisions: _ }
@@ -86,7 +78,6 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         | CommandKind::Maintenance(_)
         | CommandKind::Network(_)
         | CommandKind::Observe { reports: _ }
-        | CommandKind::Plan(_)
         | CommandKind::PoolSteps { steps: _ }
         | CommandKind::Rebalance { goal: _, service: _ }
         | CommandKind::RecordDemand { bucket: _, demands: _ }
@@ -104,6 +95,11 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         | CommandKind::Volumes(_)
         | CommandKind::WithdrawNode { id: _, cause: _ } => FeatureLevel::FLOOR,
     }
+}
+
+fn level_of_plan(plan: &Plan) -> FeatureLevel {
+    let reverts = plan.rollouts.iter().any(|step| step.verdict == RolloutVerdict::Revert);
+    if reverts || !plan.kept_volumes.is_empty() { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
 }
 
 const fn level_of_work(work: &VolumeWork) -> FeatureLevel {
