@@ -149,7 +149,7 @@ pub fn mounts(
     let sends = section.get("x-skein").is_none_or(|field| field.node.flag("send_files") != Some(false));
     for item in section.get("volumes").and_then(|field| field.items(report)).unwrap_or_default() {
         let mount = match &item.node.value {
-            YamlValue::Map(_) => long(&item, volumes, files, report),
+            YamlValue::Map(_) => long(&item, volumes, report),
             _ => short(&item, volumes, files, report),
         };
         if mount.as_ref().is_some_and(|mount| charge(mount, &report.budget).is_none()) {
@@ -322,12 +322,7 @@ fn find(
     None
 }
 
-fn long(
-    item: &Field<'_>,
-    volumes: &DeclaredVolumes,
-    files: &FileContext<'_>,
-    report: &mut DiagnosticReport,
-) -> Option<Mount> {
+fn long(item: &Field<'_>, volumes: &DeclaredVolumes, report: &mut DiagnosticReport) -> Option<Mount> {
     let section = item.section(keys::MOUNT, report)?;
     let kinds = [("volume", MountKind::Volume), ("bind", MountKind::Bind), ("tmpfs", MountKind::Tmpfs)];
     let kind = section.get("type").map_or(Some(MountKind::Volume), |field| field.choice(&kinds, report));
