@@ -54,6 +54,13 @@ impl ProgressReporter {
         self.0.total_bytes.store(total_bytes, Relaxed);
     }
 
+    /// Starts to count a pass whose size is unknown.
+    pub(crate) fn reset(&self) {
+        for counter in [&self.0.total_bytes, &self.0.done_bytes, &self.0.done_files] {
+            counter.store(0, Relaxed);
+        }
+    }
+
     pub(crate) fn add_bytes(&self, bytes: u64) {
         self.0.done_bytes.fetch_add(bytes, Relaxed);
     }

@@ -3,12 +3,21 @@
 //! Invariant: every wait has a timeout, because an agent reports progress every few seconds. When this master loses
 //! leadership, or nothing is waiting for the task any more, the stream closes and the agent cancels the task.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use skein_common::NodeId;
 use skein_proto::v1;
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::{Notify, mpsc},
+    time::timeout,
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
@@ -23,6 +32,8 @@ use crate::{
 const SAID_WITHIN: Duration = Duration::from_secs(5);
 /// An agent that sends nothing for this long is considered lost.
 const SILENT: Duration = Duration::from_secs(60);
+/// How long the last pass of a move may keep services stopped without reading or sending anything.
+const STALLED: Duration = Duration::from_secs(60);
 /// Bounds the leader's memory for one task.
 const FILE_REQUESTS: usize = 8;
 
@@ -36,7 +47,7 @@ pub struct AgentTask {
     said: Streaming<v1::ServeVolumeTaskRequest>,
     pub(super) orders: mpsc::Sender<VolumeTaskMessage>,
     /// The name of the node.
-    node: String,
+    pub(super) node: String,
 }
 
 impl AgentTask {
@@ -55,6 +66,31 @@ impl AgentTask {
             }
             None => Err(VolumeError::Lost { node: self.node.clone() }),
         }
+    }
+}
+
+/// Detects a transfer that stands still, although its agents keep reporting.
+#[derive(Debug, Default)]
+pub(super) struct StallDetector {
+    counters: AtomicU64,
+    advanced: Notify,
+}
+
+impl StallDetector {
+    /// Takes each message of the source. It stops reading when the destination stops writing.
+    pub(super) fn observe(&self, message: &v1::ServeVolumeTaskRequest) {
+        let counters = message.progress.map(|one| one.done_bytes.wrapping_add(one.done_files));
+        if counters.is_some_and(|now| self.counters.swap(now, Relaxed) != now) || !message.data.is_empty() {
+            self.advanced.notify_one();
+        }
+    }
+
+    /// Returns once the transfer to `node` has stalled. That node may still complete its copy.
+    pub(super) async fn stalled(&self, node: String) -> VolumeError {
+        while timeout(STALLED, self.advanced.notified()).await.is_ok() {}
+        let reason =
+            format!("the last pass has made no progress for {STALLED:?}: check the disks of both nodes");
+        VolumeError::Failed { node, reason, unchanged: false }
     }
 }
 
@@ -147,6 +183,37 @@ impl VolumeStreams {
                 return Ok(result);
             }
             message.progress.into_iter().for_each(on_progress);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, interval};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_data_or_new_counters_delay_a_stall() {
+        for (sends_data, reads, seconds) in [(false, false, 60), (true, false, 160), (false, true, 160)] {
+            let (detector, started) = (StallDetector::default(), Instant::now());
+            let source = async {
+                let mut ticks = interval(Duration::from_secs(1));
+                for second in 0..1000 {
+                    ticks.tick().await;
+                    let done_files = if reads { second.min(100) } else { 0 };
+                    detector.observe(&v1::ServeVolumeTaskRequest {
+                        progress: Some(v1::VolumeProgress { done_files, ..Default::default() }),
+                        data: vec![0; usize::from(sends_data && second <= 100)].into(),
+                        ..Default::default()
+                    });
+                }
+            };
+            tokio::select! {
+                _ = detector.stalled("n1".to_owned()) => {}
+                () = source => {}
+            }
+            assert_eq!(started.elapsed().as_secs(), seconds);
         }
     }
 }

@@ -14,7 +14,7 @@ use skein_proto::v1::{self, volume_task::Task};
 
 use super::{
     LeaderVolumes, VolumeError,
-    agent_task::{AgentTask, OnProgress},
+    agent_task::{AgentTask, OnProgress, StallDetector},
     locations::home_volumes,
 };
 
@@ -38,7 +38,11 @@ impl LeaderVolumes {
             self.pull_images(task, work).await?;
         } else if let Some(mut streams) = parked {
             streams.source.send(v1::ServeVolumeTaskResponse { stopped: true, ..Default::default() }).await;
-            return streams.relay(on_progress).await;
+            let (detector, node) = (StallDetector::default(), streams.destination.node.clone());
+            return tokio::select! {
+                done = streams.relay(on_progress, &detector) => done,
+                error = detector.stalled(node) => Err(error),
+            };
         }
         // With the user's consent, a service that has only host paths moves without them.
         if work.volumes.is_empty() {
@@ -53,7 +57,7 @@ impl LeaderVolumes {
             .open_end(work.from, Task::SendVolumes(v1::SendVolumes { volumes }), work, MirrorPhase::Leaving)
             .await?;
         let mut streams = MoveStreams { source, destination };
-        let caught_up = streams.relay(on_progress).await?;
+        let caught_up = streams.relay(on_progress, &StallDetector::default()).await?;
         self.moves.lock().insert(task.id, streams);
         Ok(caught_up)
     }
@@ -100,12 +104,18 @@ impl LeaderVolumes {
 
 impl MoveStreams {
     /// Returns when the destination has caught up, or has completed its copy.
-    async fn relay(&mut self, on_progress: OnProgress<'_>) -> Result<v1::VolumeTaskResult, VolumeError> {
+    async fn relay(
+        &mut self,
+        on_progress: OnProgress<'_>,
+        detector: &StallDetector,
+    ) -> Result<v1::VolumeTaskResult, VolumeError> {
         let Self { source, destination } = self;
         let orders = destination.orders.clone();
         let forward = async {
             loop {
-                let v1::ServeVolumeTaskRequest { data, progress, result, .. } = source.next().await?;
+                let message = source.next().await?;
+                detector.observe(&message);
+                let v1::ServeVolumeTaskRequest { data, progress, result, .. } = message;
                 progress.into_iter().for_each(on_progress);
                 if result.is_some() {
                     return std::future::pending().await;

@@ -89,7 +89,7 @@ impl<W: Write> VolumeSender<W> {
         }
         self.progress.set_total_bytes(size);
         Record::Size(usage).write(&mut self.stream)?;
-        let mut previous = u64::MAX;
+        let (mut previous, reported) = (u64::MAX, self.progress.clone());
         loop {
             let started = Timestamp::now();
             let synced = disks
@@ -99,10 +99,11 @@ impl<W: Write> VolumeSender<W> {
             let bytes =
                 self.pass(|found| synced.contains(&found.dev()) && !is_newer(found.ctime(), Some(started)))?;
             Record::Flush.write(&mut self.stream)?;
-            // The reported progress covers only the first pass, because the size of the others is unknown.
+            // The passes between the first and the last are not reported, because their size is unknown.
             self.progress = ProgressReporter::default();
             // Each further pass must halve the remainder, so this ends even if the writers outpace the network.
             if bytes < CAUGHT_UP_BYTES || bytes > previous / 2 {
+                self.progress = reported;
                 Record::CaughtUp.write(&mut self.stream)?;
                 return self.stream.flush();
             }
@@ -112,8 +113,11 @@ impl<W: Write> VolumeSender<W> {
 
     /// The masters stop only their own containers, so a second listing checks for other writers.
     pub(super) fn complete(&mut self) -> io::Result<()> {
+        // The leader gives up a last pass whose counters stand still, so unchanged entries also count.
+        self.progress.reset();
         self.pass(|_| false)?;
         for (name, listed) in self.source.walk() {
+            self.progress.add_file();
             let (path, found) = listed.map_err(|(path, error)| at(&path, &error))?;
             // The directory of a single file at a project's home also has unrelated entries.
             if self.sent.get(&name).is_none_or(|sent| sent.version != version(&found) && !found.is_dir()) {
@@ -139,6 +143,7 @@ impl<W: Write> VolumeSender<W> {
             if !self.has_parent(&name) {
                 continue;
             }
+            self.progress.add_file();
             let inode = (found.is_file() && found.nlink() > 1).then(|| (found.dev(), found.ino()));
             let kind = match inode.and_then(|inode| originals.get(&inode)) {
                 Some(original) => EntryKind::HardLink(original.clone()),
@@ -213,7 +218,6 @@ impl<W: Write> VolumeSender<W> {
         record.write(&mut self.stream)?;
         let blocks =
             file.map(|file| self.send_blocks(&file, found.len(), kept.into_iter().next())).transpose()?;
-        self.progress.add_file();
         let (version, size, blocks) = (version(found), found.len(), blocks.unwrap_or_default());
         Ok(Some(SentEntry { version, is_settled: false, kind, size, blocks }))
     }
