@@ -32,7 +32,7 @@ impl<'a> StepReporter<'a> {
                 self.app.terminal.note(&line);
                 step.notes
                     .iter()
-                    .filter(|_| is_move(step))
+                    .filter(|_| is_move(step) && step.state() == OperationState::Succeeded)
                     .for_each(|note| self.app.terminal.note(&printable(note)));
                 self.reported.insert(position, line);
             }
@@ -69,9 +69,7 @@ pub fn failure_of(step: &OperationStep) -> Failure {
         OperationStepKind::Drain => {
             format!("{target} was not drained: {reason}\nnext: run this command again")
         }
-        _ => format!(
-            "the data of {target} stays on its node: {reason}\nnext: remove the cause, and run this command again"
-        ),
+        _ => format!("failed to move {target}: {reason}\nnext: remove the cause, and run this command again"),
     })
 }
 

@@ -192,6 +192,9 @@ impl VolumePlanner {
     }
 
     fn advance(&self, task: &VolumeTask) -> Option<Transition> {
+        if let (TaskStep::Starting, VolumeWork::Move(work)) = (task.step, &task.work) {
+            return self.follow_start(task, work);
+        }
         if let Some(end) = self.interrupt(task) {
             return Some(end);
         }
@@ -351,6 +354,7 @@ impl VolumePlanner {
                 }
                 self.abort_restore(&failed, restore, unchanged)
             }
+            (VolumeWork::Move(_), TaskStep::Starting) => Vec::new(),
             (VolumeWork::Move(work), _) => {
                 failed.work = VolumeWork::Move(self.with_pause(task, work));
                 self.resume_on_source(task, work, unchanged)
@@ -432,6 +436,7 @@ impl VolumePlanner {
                 let timeout = task.work.replica().and_then(|(id, _)| self.policy(id)?.timeout);
                 timeout.unwrap_or(BackupPolicy::MAX_TIMEOUT)
             }
+            TaskStep::Starting if matches!(task.work, VolumeWork::Move(_)) => moves::READY_WITHIN,
             TaskStep::Starting => Duration::from_hours(1),
             TaskStep::Deleting | TaskStep::Verifying => Duration::from_hours(12),
             TaskStep::Queued | TaskStep::Copying | TaskStep::Writing | TaskStep::Loading => {

@@ -10,7 +10,7 @@ use skein_common::{
     node::{Availability, Liveness, Node},
 };
 use skein_master_consensus::store::ChangeBatch;
-use skein_master_planner::volume_tasks::moves::requests::services_to_move;
+use skein_master_planner::volume_tasks::moves::requests::{check_no_arrival, services_to_move};
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection,
     command::Precondition,
@@ -138,15 +138,20 @@ impl NodeService for Api {
     }
 }
 
+fn in_use(message: String) -> CallError {
+    Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into()
+}
+
 /// Rejects the loss of data unless the user forces it.
 fn check_no_data(state: &ClusterState, node: &Node) -> Result<(), CallError> {
+    check_no_arrival(state, node.id).map_err(in_use)?;
     let Some(obstacle) = view::removal_obstacle(state, node) else { return Ok(()) };
     let name = &node.description.name;
     if state.volumes().mirrors().any(|one| one.record.primary == node.id && state.volumes().is_in_sync(one)) {
         let message = format!(
             "node {name} serves replicated volumes: run skein node retire {name}, which hands them over"
         );
-        return Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into());
+        return Err(in_use(message));
     }
     // A backup is older than the data on a working disk.
     let remedy = match node.liveness {
@@ -159,11 +164,12 @@ fn check_no_data(state: &ClusterState, node: &Node) -> Result<(), CallError> {
     let message = format!(
         "node {name} {obstacle}; keep the node, or run skein node rm {name} --force to abandon it. {remedy}"
     );
-    Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())
+    Err(in_use(message))
 }
 
 /// A plain drain would leave these services down.
 fn check_no_available_data(state: &ClusterState, id: NodeId) -> Result<(), CallError> {
+    check_no_arrival(state, id).map_err(in_use)?;
     let Some(service) = services_to_move(state, id, false).next() else { return Ok(()) };
     let name = state.node_name(id);
     let message = format!(
@@ -171,7 +177,7 @@ fn check_no_available_data(state: &ClusterState, id: NodeId) -> Result<(), CallE
          call OperationService.DrainNode",
         service.spec.name
     );
-    Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())
+    Err(in_use(message))
 }
 
 /// A watch of all nodes. A node's record does not include its occupancy, so the occupancy is compared with what was

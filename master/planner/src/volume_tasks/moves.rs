@@ -1,13 +1,15 @@
-//! The steps of a move: copy the volumes while they are in use, stop their users, copy the rest, and switch.
+//! The steps of a move: copy the volumes while they are in use, stop their users, copy the rest, switch, and wait
+//! until they are ready.
 //!
 //! Invariant: the source has the current data until the command that switches all replicas and releases them. After any
-//! failure before that command, they resume on the source.
+//! failure before that command, they resume on the source. See `start` for the failures after it.
 //!
 //! See `volume_move` for what moves together, and `docs/design/moves.md` for the rationale.
 
 mod conversions;
 mod destination;
 pub mod requests;
+mod start;
 
 use skein_common::{
     instance::DesiredState,
@@ -20,6 +22,7 @@ use skein_master_state::storage::{
     volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
 };
 
+pub(super) use self::start::READY_WITHIN;
 use super::{ReplicaKey, Transition, VolumePlanner, change};
 use crate::{
     disruption::{awaited_work, must_finish},
@@ -51,6 +54,10 @@ impl VolumePlanner {
             return Some(self.restart_move(task, work, "its services have changed their volumes"));
         }
         if task.step == TaskStep::Writing {
+            // The destination may have been drained or filled since the stop.
+            if let Err(reason) = self.check_fit(&work.replicas, task.node, &[]) {
+                return Some(self.abort(task, TaskStep::Failed, &reason, false));
+            }
             return Some(self.switch(
                 task,
                 VolumeMove { time: work.stopped_at, ..current },
@@ -62,7 +69,12 @@ impl VolumePlanner {
             Ok(_) if users.iter().any(|user| must_finish(&self.state, user)) => None,
             Ok(planned) => Some(self.stop_users(
                 task,
-                MoveWork { restarts: work.restarts, paused_at: work.paused_at, ..planned },
+                MoveWork {
+                    restarts: work.restarts,
+                    paused_at: work.paused_at,
+                    awaited: self.replicas_to_await(&planned.replicas, work),
+                    ..planned
+                },
             )),
             Err(reason) => Some(self.fail(task, &reason)),
         }
@@ -79,6 +91,9 @@ impl VolumePlanner {
             }
             (TaskStep::Stopping, _) => "stopping its users".to_owned(),
             (TaskStep::Writing, _) => "copying the last changes".to_owned(),
+            (TaskStep::Starting, _) => {
+                self.first_unready(&work.awaited).unwrap_or_else(|| "starting".to_owned())
+            }
             (step, _) => step.name().to_owned(),
         }
     }
@@ -113,7 +128,7 @@ impl VolumePlanner {
         }
         let mut effects = vec![effect(moved)];
         effects.extend(self.release_users(task));
-        self.enter(task, TaskStep::Succeeded, effects)
+        self.await_start(task, effects)
     }
 
     /// The last pass cannot be repeated without the first, so the services run again in the meantime.
@@ -154,7 +169,9 @@ impl VolumePlanner {
     /// A paused node starts nothing, not even the replicas whose data it has.
     fn source_to_activate(&self, task: &VolumeTask, work: &MoveWork) -> Option<&Node> {
         let source = self.state.node(work.from).filter(|node| node.availability == Availability::Paused)?;
-        self.held_by(task).into_iter().any(|replica| self.is_wanted(replica)).then_some(source)
+        let resumes =
+            task.step == TaskStep::Starting || self.held_by(task).into_iter().any(|one| self.is_wanted(one));
+        resumes.then_some(source)
     }
 
     /// The work with a record of the pause that [`Self::resume_on_source`] lifts. A pool manages its own cordons.

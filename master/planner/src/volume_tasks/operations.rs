@@ -12,7 +12,7 @@ use skein_common::{
 };
 use skein_master_state::storage::{
     operations::{Operation, OperationKind, OperationState, OperationStep, StepWork},
-    volume_tasks::{TaskStep, VolumeEffect, VolumeTask},
+    volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeWork},
 };
 
 use super::{Transition, VolumePlanner, shortened};
@@ -36,7 +36,6 @@ pub(super) enum StepStart {
     Begin(Vec<VolumeEffect>),
     /// It consists of these effects.
     Done(Vec<VolumeEffect>),
-    DoneWithNotes(Vec<String>),
     /// It is no longer necessary.
     Skip {
         reason: String,
@@ -115,11 +114,6 @@ impl VolumePlanner {
                 changed.state = OperationState::Succeeded;
                 self.record(effects)
             }
-            Ok(StepStart::DoneWithNotes(notes)) => {
-                (changed.state, changed.notes) = (OperationState::Succeeded, notes);
-                changed.notes.truncate(MAX_NOTES);
-                self.record(Vec::new())
-            }
             Ok(StepStart::Skip { reason, effects }) => {
                 (changed.state, changed.message) = (OperationState::Skipped, shortened(&reason));
                 self.record(effects)
@@ -146,7 +140,12 @@ impl VolumePlanner {
                 Err("the step belongs to another kind of operation".to_owned())
             }
             (StepWork::Move(work), _) => self.start_move_step(&step.target, work, id),
-            (StepWork::Drain(drain), _) => self.start_drain_step(*drain),
+            (StepWork::Drain(drain), _) => {
+                let start = self.start_drain_step(*drain)?;
+                // Data that has moved to where its service does not run may have to come back.
+                let failed = operation.steps.iter().find(|step| step.is_unsuccessful());
+                failed.map_or(Ok(start), |step| Err(format!("the move of {} did not succeed", step.target)))
+            }
         }
     }
 
@@ -168,7 +167,7 @@ impl VolumePlanner {
         self.record(vec![self.store_step(operation, position, ended)])
     }
 
-    /// Why the task's operation no longer wants it. A replica that has already moved still needs its dump.
+    /// Why the task's operation no longer wants it. A replica that has already moved still needs its dump, or its way back.
     pub(super) fn cancellation_of(&self, task: &VolumeTask) -> Option<String> {
         self.step_of(task.id)?.0.canceled.clone().filter(|_| task.step < TaskStep::Starting)
     }
@@ -180,6 +179,8 @@ impl VolumePlanner {
             TaskStep::Succeeded => OperationState::Succeeded,
             TaskStep::Canceled => OperationState::Canceled,
             TaskStep::Failed => OperationState::Failed,
+            // The notes on the last pass are stored with the switch.
+            TaskStep::Starting if matches!(task.work, VolumeWork::Move(_)) => OperationState::Running,
             _ => return None,
         };
         let step =

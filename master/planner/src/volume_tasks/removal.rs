@@ -4,12 +4,20 @@ use skein_common::NodeId;
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataNeed},
+    storage::volume_tasks::VolumeWork,
 };
 
 /// The name of a replica that uses the volume on this node, or will use it again when it starts.
 #[must_use]
 pub fn replica_needing(state: &ClusterState, node: NodeId, volume: &str) -> Option<String> {
-    if let Some((service, slot)) = state.volumes().on_node(node).users(volume).first() {
+    // A move may still return to its source.
+    let returning = state.volume_tasks().active().find_map(|task| match &task.work {
+        VolumeWork::Move(work) if work.from == node && work.volumes.iter().any(|one| one == volume) => {
+            work.awaited.iter().find(|(id, _)| state.service(*id).is_some_and(|one| !one.deleting))
+        }
+        _ => None,
+    });
+    if let Some((service, slot)) = state.volumes().on_node(node).users(volume).first().or(returning) {
         return Some(state.service(*service).map(|own| state.slot_name(own, *slot)).unwrap_or_default());
     }
     let data = state.volumes().data_on(node, state.time()).into_iter().find(|one| {

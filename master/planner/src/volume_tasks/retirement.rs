@@ -7,7 +7,7 @@
 
 mod steps;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     NodeId, OperationId,
@@ -24,7 +24,7 @@ use skein_master_state::{
     },
 };
 
-use super::{OperationKey, Transition, VolumePlanner};
+use super::{OperationKey, ReplicaKey, Transition, VolumePlanner};
 
 /// What a user wants to retire.
 #[derive(Debug, Clone, Copy)]
@@ -68,10 +68,7 @@ impl VolumePlanner {
             .and_then(|()| master.map_or(Ok(()), check_master))
             .map_err(|problem| format!("cannot retire {name}: {problem}"))?;
         let drain = NodeDrain { node: node.id, moves_all: true, within: None };
-        // The instances of global services have no replacements.
-        let ready =
-            state.instances_on(node.id).filter(|one| one.is_ready() && matches!(one.slot, Slot::Number(_)));
-        let replicas = ready.map(|one| (one.service, one.slot)).collect();
+        let replicas = self.replicas_to_replace(node);
         let step = |target: &str, work| OperationStep::new(target.to_owned(), StepWork::Retire(work));
         let mut steps = vec![step(name, RetirementStep::LeaveTraffic)];
         steps.extend(self.plan_drain(key, drain, accepts_change, &[])?.steps);
@@ -84,6 +81,23 @@ impl VolumePlanner {
             step.after = Vec::from_iter(position.checked_sub(1));
         }
         Ok(self.new_operation(key, OperationKind::RetireNode(retirement), name.clone(), steps))
+    }
+
+    /// The ready replicas on the node, and those that an earlier attempt has taken off it, unless it was activated since.
+    fn replicas_to_replace(&self, node: &Node) -> Vec<ReplicaKey> {
+        // The instances of global services have no replacements.
+        let ready = self
+            .state
+            .instances_on(node.id)
+            .filter(|one| one.is_ready() && matches!(one.slot, Slot::Number(_)));
+        let mut replicas: BTreeSet<_> = ready.map(|one| (one.service, one.slot)).collect();
+        let earlier = self.tasks.operations().filter(|one| one.kind.drained_node() == Some(node.id));
+        for step in earlier.filter(|_| node.leaving_since().is_some()).flat_map(|one| &one.steps) {
+            if let StepWork::Retire(RetirementStep::AwaitReplicas(awaited)) = &step.work {
+                replicas.extend(awaited.iter().copied());
+            }
+        }
+        replicas.into_iter().collect()
     }
 
     /// Why a step of a retirement must not run, although its predecessors have finished.

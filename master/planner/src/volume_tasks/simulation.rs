@@ -199,14 +199,20 @@ impl Simulation {
     /// Returns whether the masters accepted the update.
     fn apply(&mut self, update: VolumeUpdate) -> Result<bool, Violation> {
         let task = update.task.clone();
+        let moved_to = update.effects.iter().find_map(|effect| match effect {
+            VolumeEffect::Moved(moved) | VolumeEffect::MovedBack(moved) => Some(moved.to),
+            _ => None,
+        });
         let is_accepted = self.cluster.apply(CommandKind::VolumeTask(update)).outcome.is_ok();
         if let Some(task) = task.filter(|_| is_accepted) {
             self.close_calls(|call| call.id == task.id)?;
-            if matches!(
+            if let Some(node) = moved_to {
+                self.supersede_other_copies(node, true);
+            } else if matches!(
                 (&task.work, task.step),
-                (VolumeWork::Restore(_) | VolumeWork::Move(_), TaskStep::Starting | TaskStep::Succeeded)
+                (VolumeWork::Restore(_), TaskStep::Starting | TaskStep::Succeeded)
             ) {
-                self.supersede_other_copies(task.node, matches!(task.work, VolumeWork::Move(_)));
+                self.supersede_other_copies(task.node, false);
             }
         }
         Ok(is_accepted)

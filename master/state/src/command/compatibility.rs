@@ -99,19 +99,24 @@ pub fn required_level(command: &Command) -> FeatureLevel {
 
 fn level_of_plan(plan: &Plan) -> FeatureLevel {
     let reverts = plan.rollouts.iter().any(|step| step.verdict == RolloutVerdict::Revert);
-    if reverts || !plan.kept_volumes.is_empty() { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
+    if reverts || !plan.kept_volumes.is_empty() || !plan.reserves.is_empty() {
+        FeatureLevel::EIGHTH
+    } else {
+        FeatureLevel::FLOOR
+    }
 }
 
 const fn level_of_work(work: &VolumeWork) -> FeatureLevel {
     match work {
         VolumeWork::Restore(restore) if restore.saves_first => FeatureLevel::EIGHTH,
+        VolumeWork::Move(work) if !work.awaited.is_empty() => FeatureLevel::EIGHTH,
         _ => FeatureLevel::FLOOR,
     }
 }
 
 fn level_of_effect(effect: &VolumeEffect) -> FeatureLevel {
     match effect {
-        VolumeEffect::Restored(_) => FeatureLevel::EIGHTH,
+        VolumeEffect::Restored(_) | VolumeEffect::MovedBack(_) => FeatureLevel::EIGHTH,
         VolumeEffect::Saved { backup, .. } if !backup.unwritten.is_empty() => FeatureLevel::EIGHTH,
         VolumeEffect::LeaveTraffic(_) | VolumeEffect::NodeRetired(_) => FeatureLevel::EIGHTH,
         VolumeEffect::Operation(operation) => level_of_operation(operation),

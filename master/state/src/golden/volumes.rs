@@ -216,6 +216,8 @@ fn moves_load() {
         restarts: 1,
         conversion: None,
         paused_at: None,
+        awaited: Vec::new(),
+        successors: None,
     };
     let task = VolumeTask {
         id: VolumeTaskId::from_random(1),
@@ -305,5 +307,47 @@ fn retirements_and_the_operations_of_deployers_load_and_need_level_8() {
     let levels = expected.iter().map(|command| crate::command::required_level(command).number());
     assert_eq!(Vec::from_iter(levels), [7, 8, 8, 8, 8]);
     let bytes = golden("retirement_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
+}
+
+#[test]
+fn moves_that_await_their_replicas_load_and_need_level_8() {
+    use crate::storage::{data_locations::VolumeMove, volume_tasks::MoveWork};
+    let (node, replicas) = (NodeId::from_random(32), vec![(ServiceId::from_random(31), Slot::Number(1))]);
+    let work = MoveWork {
+        from: node,
+        volumes: Vec::new(),
+        replicas: replicas.clone(),
+        accepts_change: false,
+        may_stop: true,
+        stopped_at: EPOCH,
+        restarts: 0,
+        conversion: None,
+        paused_at: None,
+        awaited: replicas.clone(),
+        successors: Some(vec![skein_common::InstanceId::from_random(1)]),
+    };
+    let task = VolumeTask {
+        id: VolumeTaskId::from_random(1),
+        version: 1,
+        work: VolumeWork::Move(work),
+        target: "shop".to_owned(),
+        stack: "shop".to_owned(),
+        node,
+        step: TaskStep::Starting,
+        attempts: 0,
+        created_at: EPOCH,
+        deadline: EPOCH,
+        problem: String::new(),
+    };
+    let (volumes, revision) = (Vec::new(), skein_common::Revision::default());
+    let back = VolumeMove { replicas, volumes, from: node, to: node, revision, time: EPOCH };
+    let updates = [
+        VolumeUpdate { task: Some(task.into()), ..VolumeUpdate::default() },
+        VolumeUpdate { effects: vec![VolumeEffect::MovedBack(back)], ..VolumeUpdate::default() },
+    ];
+    let expected = Vec::from(updates.map(|update| Command::by(Actor::User, CommandKind::VolumeTask(update))));
+    assert!(expected.iter().all(|command| crate::command::required_level(command).number() == 8));
+    let bytes = golden("awaited_move_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
 }

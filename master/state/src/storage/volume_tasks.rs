@@ -10,7 +10,8 @@ use std::{sync::Arc, time::Duration};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use skein_common::{
-    NodeId, OperationId, Revision, ServiceId, Timestamp, VolumeTaskId, instance::Slot, node::Availability,
+    InstanceId, NodeId, OperationId, Revision, ServiceId, Timestamp, VolumeTaskId, instance::Slot,
+    node::Availability,
 };
 
 pub use crate::storage::volume_backups::BackupSource;
@@ -139,6 +140,12 @@ pub struct MoveWork {
     /// Then `from` can also be the task's node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conversion: Option<Conversion>,
+    /// The replicas that were ready before they were stopped. The move succeeds once they are ready again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited: Vec<(ServiceId, Slot)>,
+    /// Set while the replicas are switched to the task's node: the instances that were pending at the switch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successors: Option<Vec<InstanceId>>,
 }
 
 /// A task takes a subset of these steps, in this order.
@@ -154,7 +161,7 @@ pub enum TaskStep {
     Stopping,
     Saving,
     Writing,
-    /// Waits until the replica can run its `load` command.
+    /// Waits until the replica can run its `load` command, or until the replicas of a move are ready.
     Starting,
     Loading,
     /// An agent deletes old backups, or the uploaded content of a copy.
@@ -288,6 +295,8 @@ pub enum VolumeEffect {
     Operation(Arc<Operation>),
     /// The replicas switch to the copies of their volumes.
     Moved(VolumeMove),
+    /// The replicas switch back to their originals, because none has started with the copies.
+    MovedBack(VolumeMove),
     Converted(VolumeMove, Conversion),
     /// As a user would set it. It has no effect if that would be rejected.
     Availability {

@@ -104,9 +104,6 @@ async fn finish(app: &App, operation: Operation) -> Result<(), Failure> {
     );
     app.on_interrupt(next.clone());
     let operation = follow(app, operation).await.inspect_err(|_| app.terminal.print_stderr(&next))?;
-    for note in step_of(&operation, OperationStepKind::AwaitReplicas).iter().flat_map(|step| &step.notes) {
-        app.terminal.print_stderr(&format!("warning: {}", printable(note)));
-    }
     if let Some(step) = unsuccessful(&operation).next() {
         return Err(failure_of(app, own, step));
     }
@@ -190,8 +187,11 @@ fn failure_of(app: &App, node: &str, step: &OperationStep) -> Failure {
         "{node} stays out of load balancers until you run skein node activate {node}"
     ));
     let next = match step.kind() {
-        OperationStepKind::LeaveTraffic | OperationStepKind::AwaitReplicas => {
-            "run this command again".to_owned()
+        OperationStepKind::LeaveTraffic => "run this command again".to_owned(),
+        OperationStepKind::AwaitReplicas => {
+            format!(
+                "resolve that and run this command again, or remove the node anyway with skein node rm {node}"
+            )
         }
         OperationStepKind::AwaitDrain => {
             format!("run this command again; skein node drain {node} --force stops the remaining instances")

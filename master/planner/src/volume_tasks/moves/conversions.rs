@@ -82,6 +82,8 @@ impl VolumePlanner {
             stopped_at: Timestamp::default(),
             restarts: 0,
             paused_at: None,
+            awaited: Vec::new(),
+            successors: None,
             conversion: Some(Conversion { mirror: mirror.name.clone(), phase }),
         })
     }

@@ -8,6 +8,7 @@ use skein_common::{InstanceId, NodeId, Timestamp, instance::Slot};
 use skein_master_state::state::DataKind;
 use skein_master_state::storage::{
     operations::DataMove,
+    volume_backups::StopCause,
     volume_tasks::{MoveWork, VolumeTask},
 };
 
@@ -116,6 +117,8 @@ impl VolumePlanner {
             stopped_at: Timestamp::default(),
             restarts: 0,
             paused_at: None,
+            awaited: Vec::new(),
+            successors: None,
             conversion: None,
         })
     }
@@ -140,7 +143,10 @@ impl VolumePlanner {
         let leaving = all.iter().flat_map(|((id, slot), _)| state.instances_in(*id, *slot));
         let future = leaving.fold(state.clone(), |future, gone| future.without(gone.id));
         let mut scheduler = Scheduler::new(&future);
-        reserve_for_stopped(&future, &mut scheduler, |cause| cause.is_under_way());
+        // Before its switch, a move must not compete with its own reservation.
+        let own = replicas.iter().filter_map(|(id, slot)| state.volumes().stopped_for(*id, *slot));
+        let own: Vec<_> = own.filter(|cause| matches!(cause, StopCause::Move { .. })).collect();
+        reserve_for_stopped(&future, &mut scheduler, |cause| cause.is_under_way() && !own.contains(&cause));
         // A sidecar fits only after the service that it must run next to.
         let mut all: Vec<_> =
             all.into_iter().filter_map(|((id, slot), to)| Some((future.service(id)?, slot, to))).collect();

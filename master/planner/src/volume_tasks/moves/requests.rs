@@ -34,6 +34,20 @@ pub fn services_to_move(
         .filter(move |one| moves_all || (is_up && one.spec.is_highly_available()))
 }
 
+/// Data that is moving to a node counts as data on it.
+///
+/// # Errors
+/// Why the node cannot be drained or removed yet.
+pub fn check_no_arrival(state: &ClusterState, node: NodeId) -> Result<(), String> {
+    let is_arriving = |task: &VolumeTask| {
+        task.node == node && matches!(&task.work, VolumeWork::Move(work) if work.conversion.is_none())
+    };
+    state.volume_tasks().active().find(|task| is_arriving(task)).map_or(Ok(()), |task| {
+        let (target, name, id) = (&task.target, state.node_name(node), task.id);
+        Err(format!("the data of {target} is moving to {name}: wait, or run skein volume cancel {id}"))
+    })
+}
+
 /// A stack moves as a whole, so that its services are interrupted only once.
 fn target_of(service: &Service) -> &str {
     Some(service.spec.stack()).filter(|stack| !stack.is_empty()).unwrap_or(&service.spec.name)
@@ -85,6 +99,7 @@ impl VolumePlanner {
         avoid: &[NodeId],
     ) -> Result<Operation, String> {
         let (state, NodeDrain { node: from, moves_all, .. }) = (&*self.state, drain);
+        check_no_arrival(state, from)?;
         let (name, mut steps, mut planned) = (state.node_name(from), Vec::new(), Vec::new());
         for target in BTreeSet::from_iter(services_to_move(state, from, moves_all).map(target_of)) {
             let step = DataMove { from, to: None, avoid: avoid.to_vec(), accepts_change, may_stop: true };
@@ -139,6 +154,7 @@ impl VolumePlanner {
 
     pub(in crate::volume_tasks) fn start_drain_step(&self, drain: NodeDrain) -> Result<StepStart, String> {
         let NodeDrain { node, moves_all, within } = drain;
+        check_no_arrival(&self.state, node)?;
         // This also covers data that has arrived during the moves.
         if let Some(service) = services_to_move(&self.state, node, moves_all).next() {
             return Err(format!("it still has the data of {}", service.spec.name));

@@ -9,7 +9,6 @@ use skein_common::{
 };
 use skein_master_state::{
     state::DataKind,
-    status::RunState,
     storage::{
         operations::{
             NodeRetirement, Operation, OperationKind, OperationState, OperationStep, RetirementStep, StepWork,
@@ -93,7 +92,7 @@ impl VolumePlanner {
             (_, None) => Progress::Blocked("the node was removed".to_owned()),
             (RetirementStep::LeaveTraffic, Some(node)) => unless(self.remaining_traffic(node)),
             (RetirementStep::AwaitDrain, Some(node)) => unless(self.remaining_work_on(node)),
-            (RetirementStep::AwaitReplicas(replicas), _) => self.replacements(replicas, is_settled),
+            (RetirementStep::AwaitReplicas(replicas), _) => unless(self.missing_replacement(node, replicas)),
             (RetirementStep::RemoveNode, Some(node)) => match self.removal(node) {
                 Progress::Blocked(reason) if !is_settled => Progress::Awaits(reason),
                 other => other,
@@ -129,23 +128,13 @@ impl VolumePlanner {
             .then(|| format!("{name} is still draining ({} left: {listed}{more})", names.len()))
     }
 
-    /// A replica that fails or finds no node causes only a warning, because keeping the empty node would not help it.
-    fn replacements(&self, replicas: &[ReplicaKey], is_settled: bool) -> Progress {
-        let (state, mut notes) = (&*self.state, Vec::new());
-        for &(id, slot) in replicas {
-            let Some(service) = state.service(id) else { continue };
-            let wanted = state.instances_in(id, slot).filter(|one| one.desired == DesiredState::Run);
-            let name = state.slot_name(service, slot);
-            match wanted.max_by_key(|one| one.created_revision).map(|one| RunState::of(state, one)) {
-                Some(RunState::Ready | RunState::Completed) => {}
-                None if is_settled || !self.awaits_placement((id, slot)) => {}
-                Some(run_state) if is_settled && run_state != RunState::Starting => {
-                    notes.push(format!("{name} is not ready: see skein explain instance {name}"));
-                }
-                _ => return Progress::Awaits(format!("{name} is not ready yet")),
-            }
-        }
-        Progress::Reached(StepStart::DoneWithNotes(notes))
+    /// A script that has ended on the node has no replacement, whatever its result was.
+    fn missing_replacement(&self, node: NodeId, replicas: &[ReplicaKey]) -> Option<String> {
+        let has_ended = |(id, slot): &ReplicaKey| {
+            let mut own = self.state.instances_in(*id, *slot).filter(|one| one.node == Some(node));
+            own.any(|one| one.desired == DesiredState::Run && one.occupies().is_none())
+        };
+        self.first_unready(&Vec::from_iter(replicas.iter().copied().filter(|one| !has_ended(one))))
     }
 
     /// The masters copy backups and pushed images off a drained node. Nothing else leaves it by waiting.

@@ -42,6 +42,26 @@ impl Leader {
         planner.report(task.id, task.version, done).is_none()
     }
 
+    /// Returns once `db` has switched, and its instance is placed on the destination.
+    fn with_switched_database(source: Availability) -> (Self, ServiceId, NodeId, NodeId) {
+        let (mut leader, db, from) = Self::with_database();
+        leader.0.set_availability(from, source);
+        leader.drain_with_data(from);
+        let to = leader.destination();
+        leader.complete(TaskStep::Copying);
+        leader.respond(TaskStep::Writing);
+        assert_eq!(leader.steps_without_agents(), [TaskStep::Starting]);
+        assert_eq!(leader.runs_on(db), Some(to));
+        (leader, db, from, to)
+    }
+
+    fn reject_twice(&mut self, service: ServiceId) {
+        for _ in 0..2 {
+            self.0.report_exit(self.0.live(service)[0].id, InstancePhase::Rejected, None, "no such path");
+            self.0.plan_out();
+        }
+    }
+
     fn destination(&self) -> NodeId {
         self.0.state.volume_tasks().active().next().unwrap().node
     }
@@ -204,4 +224,62 @@ fn a_restore_does_not_wait_for_the_first_copy_of_a_move() {
     leader.0.accept(CommandKind::VolumeTask(leader.planner().start_operation(operation).update));
     assert_eq!(leader.settle(), ["move copying"]);
     assert_eq!(leader.restore(wiki, busy).unwrap(), ["restore writing"]);
+}
+
+#[test]
+fn a_move_checks_its_destination_again_before_the_switch() {
+    let (mut leader, db, from) = Leader::with_database();
+    leader.drain_with_data(from);
+    let to = leader.destination();
+    leader.complete(TaskStep::Copying);
+    assert!(leader.plan_drain(to, false, &[]).unwrap_err().starts_with("the data of db is moving to"));
+    leader.0.set_availability(to, Availability::Drained);
+    assert!(leader.complete(TaskStep::Writing).is_empty());
+    assert_eq!(leader.runs_on(db), Some(from));
+    assert_eq!(leader.outcome(from), (OperationState::Failed, Availability::Active));
+}
+
+#[test]
+fn a_replica_that_fills_its_destination_still_switches() {
+    let mut leader = Leader::new();
+    let memory = leader.0.state.nodes().next().unwrap().allocatable().memory_bytes;
+    let db = leader.deploy(reserving(with_volumes("db", &["data"]), 0, memory));
+    let from = leader.runs_on(db).unwrap();
+    leader.drain_with_data(from);
+    leader.complete(TaskStep::Copying);
+    leader.complete(TaskStep::Writing);
+    assert_eq!(leader.outcome(from), (OperationState::Succeeded, Availability::Drained));
+}
+
+#[test]
+fn a_replica_that_the_destination_rejects_returns_to_the_source() {
+    for availability in [Availability::Active, Availability::Paused] {
+        let (mut leader, db, from, to) = Leader::with_switched_database(availability);
+        assert_eq!(removal::replica_needing(&leader.0.state, from, "data").as_deref(), Some("db.1"));
+        leader.reject_twice(db);
+        assert!(leader.settle().is_empty());
+        assert_eq!(leader.runs_on(db), Some(from));
+        assert_eq!(leader.outcome(from), (OperationState::Failed, availability));
+        assert_eq!(leader.0.state.volumes().former_copies(db, SLOT), [to].into());
+    }
+}
+
+#[test]
+fn a_replica_that_may_have_run_on_the_destination_never_returns() {
+    for is_reported in [true, false] {
+        let (mut leader, db, from, to) = Leader::with_switched_database(Availability::Active);
+        let first = leader.0.live(db)[0].id;
+        leader.0.pass(Duration::from_secs(1));
+        if is_reported {
+            leader.0.report(first, InstancePhase::Running);
+        } else {
+            leader.0.report_change(first, |observed| observed.progress.attempt = 2);
+        }
+        leader.reject_twice(db);
+        assert_eq!(leader.steps_without_agents(), [TaskStep::Starting]);
+        leader.0.pass(Duration::from_mins(5));
+        assert!(leader.steps_without_agents().is_empty());
+        assert_eq!(leader.0.state.volumes().pinned_node(db, SLOT), Some(to));
+        assert_eq!(leader.outcome(from), (OperationState::Failed, Availability::Active));
+    }
 }

@@ -169,3 +169,23 @@ fn a_service_that_no_other_node_may_run_prevents_it() {
         assert_eq!(result.is_err_and(|why| why.contains("web exclude every other node")), is_rejected);
     }
 }
+
+#[test]
+fn a_replacement_that_is_not_ready_keeps_the_node_even_in_a_second_attempt() {
+    let mut leader = Leader::new();
+    let web = leader.deploy(replicated("web", 1));
+    let (old, node) = (leader.0.live(web)[0].id, leader.runs_on(web).unwrap());
+    leader.commit(leader.planner().start_operation(leader.plan_retirement(node, MASTER).unwrap()));
+    leader.steps_without_agents();
+    leader.0.drain(node, Duration::ZERO);
+    leader.0.plan_out();
+    leader.0.report(old, InstancePhase::Stopped);
+    for _ in 0..2 {
+        leader.steps_without_agents();
+        leader.0.pass(STEP_TIMEOUT);
+        leader.steps_without_agents();
+        let (state, problem) = leader.retirement();
+        assert!(state == OperationState::Failed && problem.starts_with("web.1 is not ready"), "{problem}");
+        leader.commit(leader.planner().start_operation(leader.plan_retirement(node, MASTER).unwrap()));
+    }
+}

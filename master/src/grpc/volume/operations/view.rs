@@ -93,9 +93,12 @@ fn describe_step(
     // Even without a task of its own, a replica stays stopped once a volume that it shares has moved.
     let consequence = match (step.state, step.replica()) {
         (OperationState::Failed | OperationState::Canceled, Some(replica)) => {
-            consequence_for(planner, replica)
+            consequence_for(planner, replica).to_owned()
         }
-        _ => "",
+        (OperationState::Failed | OperationState::Canceled, None) => {
+            planner.whereabouts(step).unwrap_or_default()
+        }
+        _ => String::new(),
     };
     let kind = match step.work {
         StepWork::Restore { .. } => v1::OperationStepKind::Restore,

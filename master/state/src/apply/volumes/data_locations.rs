@@ -12,8 +12,8 @@ use skein_common::{
 
 use super::mirrors;
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, precondition, workloads::service::changeable},
-    command::{CommandOutcome, Precondition, Rejection},
+    apply::{ApplyCommandResult, ApplyContext, plan, precondition, workloads::service::changeable},
+    command::{CommandOutcome, DesiredChange, Precondition, Rejection},
     replay_rules::ReplayRule,
     state::{ClusterState, DataKind, DataRecord, Service, VolumeRecord},
     storage::{
@@ -130,6 +130,21 @@ fn check_unused(state: &ClusterState, change: &VolumeMove) -> Result<(), Rejecti
         "a service was started or changed during the move, so the data stays on {node}: stop it, then retry"
     );
     Err(precondition(Precondition::InUse, message))
+}
+
+/// Also replaces the pending instances, which an earlier plan could otherwise still place on the copies.
+pub(super) fn move_back(step: &mut ApplyContext<'_>, change: &VolumeMove) -> Result<(), Rejection> {
+    check_unused(step.state, change)?;
+    let state = step.state.clone();
+    let is_job = |id| state.service(id).is_some_and(|one| one.spec.mode.is_job());
+    for &(id, slot) in change.replicas.iter().filter(|(id, _)| !is_job(*id)) {
+        for one in state.instances_in(id, slot).filter(|one| one.is_live() && one.node.is_none()) {
+            let (instance, desired, reason) =
+                (one.id, DesiredState::Stop, "its volumes move back".to_owned());
+            plan::desire(step, &DesiredChange { instance, desired, lost: false, only_live: false, reason });
+        }
+    }
+    move_volumes(step, change)
 }
 
 /// Switches replicas between ordinary volumes and their copies on a mirror.

@@ -94,6 +94,7 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
             step.state.forget_origins(moved.to, &moved.volumes);
             data_locations::apply(step, &DataCommand::Move(moved.clone()))?;
         }
+        VolumeEffect::MovedBack(moved) => data_locations::move_back(step, moved)?,
         VolumeEffect::Converted(moved, conversion) => data_locations::convert(step, moved, conversion)?,
         // Data may have arrived, or another copy may have been lost, since the leader's decision.
         VolumeEffect::NodeRetired(node) if !step.state.is_vacant(*node) => {

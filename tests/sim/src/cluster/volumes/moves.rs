@@ -164,7 +164,7 @@ impl SimCluster {
         let position = |this: &Self, id| this.nodes.iter().position(|node| node.id == id);
         for effect in &update.effects {
             match effect {
-                VolumeEffect::Moved(moved) => {
+                VolumeEffect::Moved(moved) | VolumeEffect::MovedBack(moved) => {
                     let Some((from, to)) = position(self, moved.from).zip(position(self, moved.to)) else {
                         continue;
                     };
