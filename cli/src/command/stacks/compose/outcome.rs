@@ -44,18 +44,7 @@ pub async fn wait(
         let orphans = own.iter().filter(|one| one.deleting).map(removed).collect();
         own.retain(|one| stack.services.iter().any(|listed| listed.spec.name == name(one)));
         // As for the masters, a service that has lost its node must not block the deployment of others.
-        let is_stranded = |one: &mut Service| {
-            let is_unchanged =
-                |own: &DeployedService| own.name == name(one) && own.change() == DeployedChange::Unchanged;
-            started.services.iter().any(is_unchanged)
-                && matches!(state(one), RunState::Pending | RunState::Unknown)
-                && !one.waits_for_dependencies
-                && one.status.as_ref().is_some_and(|status| !status.message.is_empty())
-        };
-        for one in own.extract_if(.., is_stranded) {
-            let cause = one.status.as_ref().map(|status| printable(&status.message)).unwrap_or_default();
-            app.terminal.print_stderr(&format!("warning: not waiting for {}: {cause}", name(&one)));
-        }
+        own.retain(|one| !is_stranded(started, one));
         progress::wait(app, goals(app, &own, &options.wait), &options.wait).await?;
         let limited = WaitArgs { wait_timeout: ORPHAN_LIMIT.min(options.wait.wait_timeout), ..options.wait };
         if let Err(failure) = progress::wait(app, orphans, &limited).await {
@@ -68,6 +57,32 @@ pub async fn wait(
         // The result of a rollback matters more, and only the masters decide it.
         Err(failure) = Box::pin(watch_containers(app, stack, started)), if !options.rollback_on_failure => Err(failure),
     }
+}
+
+/// Whether the deployment has left the service unchanged, and it cannot run for a reason that the masters know.
+fn is_stranded(started: &Deployment, one: &Service) -> bool {
+    let is_unchanged =
+        |own: &DeployedService| own.name == name(one) && own.change() == DeployedChange::Unchanged;
+    started.services.iter().any(is_unchanged)
+        && matches!(state(one), RunState::Pending | RunState::Unknown)
+        && !one.waits_for_dependencies
+        && one.status.as_ref().is_some_and(|status| !status.message.is_empty())
+}
+
+/// Fails if a service that [`wait`] has skipped is still down, such as a database whose node is lost.
+pub async fn check_stranded(app: &App, stack: &Stack, started: Option<&Deployment>) -> Result<(), Failure> {
+    let Some(started) = started else { return Ok(()) };
+    let deployed = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    let own = stack.services.iter().filter_map(|one| find(&deployed, &one.spec.name));
+    let down = own.filter(|one| is_stranded(started, one)).filter_map(|one| {
+        let status = one.status.as_ref().filter(|status| status.pending > 0 || status.ready == 0)?;
+        Some(printable(&format!("{} is not ready: {}", name(one), status.message)))
+    });
+    let down = Vec::from_iter(down).join("; ");
+    if down.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!("{} is deployed, but {down}\nnext: skein node ls", stack.name)))
 }
 
 /// Even where a start is enough, a dependency must meet its condition, although its dependents may be running already.

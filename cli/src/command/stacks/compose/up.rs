@@ -252,7 +252,8 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
             let deployed = project.existing(app, &keys).await?;
             try_join_all(deployed.iter().map(|one| containers::create_missing(app, project, one))).await?;
         }
-        outcome::wait_for_removals(app, &stack, &options.wait).await
+        outcome::wait_for_removals(app, &stack, &options.wait).await?;
+        outcome::check_stranded(app, &stack, started.as_ref().filter(|_| args.detach)).await
     });
     let attended = Box::pin(async {
         match (watcher, &attached) {
