@@ -94,7 +94,7 @@ pub struct InvalidTransition {
     pub to: AttemptProgress,
 }
 
-/// The state that the masters request for an instance. The value never decreases.
+/// The state that the masters request for an instance. The value never decreases, except for [`Reserve::Warm`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DesiredState {
     Run,
@@ -102,6 +102,15 @@ pub enum DesiredState {
     Stop,
     /// Stop the instance and delete it.
     Remove,
+}
+
+/// The role of an instance that a release has replaced, and that was kept for a rollback.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reserve {
+    /// It should stop and receives no requests, but its agent has not been told, so it can still return to its slot.
+    Warm,
+    /// Its agent may stop it.
+    Released,
 }
 
 /// The last report of the agent.
@@ -151,7 +160,7 @@ pub struct ObservedState {
     /// `None` = it is not running, is not in a project, or the report was stored before version 0.6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<ObservedProcess>,
-    /// An attempt has listened on a port or passed a check. Reported only for `RestartPolicy::only_servers`.
+    /// An attempt has listened on a port or passed a check. Reported only while the masters need that evidence.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_served: bool,
 }
@@ -288,6 +297,9 @@ pub struct Instance {
     /// It is stopped from the beginning, and only creates the container that its successor starts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub never_starts: bool,
+    /// `None` = it was not kept for a rollback, or has returned to its slot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserve: Option<Reserve>,
     /// Time since which the attempt has been Ready and serving, by the masters' clock.
     #[serde(default)]
     pub ready_since: Option<Timestamp>,
@@ -477,6 +489,21 @@ impl Instance {
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.desired == DesiredState::Run && !self.observed.progress.phase.is_terminal() && !self.lost
+    }
+
+    /// Whether it keeps running without traffic while its successor is monitored.
+    #[must_use]
+    pub fn is_warm(&self) -> bool {
+        self.reserve == Some(Reserve::Warm)
+            && self.desired == DesiredState::Stop
+            && self.occupies().is_some()
+            && !self.lost
+    }
+
+    /// Whether it was kept for a rollback, and has not exited yet.
+    #[must_use]
+    pub fn is_lingering(&self) -> bool {
+        self.reserve.is_some() && self.occupies().is_some() && !self.lost
     }
 
     /// Whether its node may have a container for it. Between two attempts, the agent reports none.

@@ -1,10 +1,11 @@
-//! Polls the running containers of projects for two things that cause no event: that a container's name has become
-//! free, and that its process listens on a port.
+//! Polls running containers for two things that cause no event: that the name of a project's container has become free,
+//! and that a process listens on a port.
 //!
 //! Invariant: a container that has its name and needs no evidence causes no calls to the engine.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use skein_agent_core::listening;
 use skein_common::{
     instance::{DesiredState, assignment::Assignment},
     routed::InstanceNetwork,
@@ -41,11 +42,12 @@ async fn follow(runtime: &dyn ContainerRuntime, worker: &WorkerHandle) {
         // A predecessor that has stopped gives up its name.
         let has_exit =
             before.keys().any(|key| containers.iter().all(|one| *key != (one.instance, one.attempt)));
+        let mut has_freed_name = false;
         for one in containers.iter() {
             let Some(own) = one
                 .assignment
                 .as_ref()
-                .filter(|own| own.container_name.is_some() || own.restart.only_servers)
+                .filter(|own| own.container_name.is_some() || telling_ports(own).is_some())
             else {
                 continue;
             };
@@ -56,18 +58,40 @@ async fn follow(runtime: &dyn ContainerRuntime, worker: &WorkerHandle) {
                 name: None,
                 listens: false,
             });
-            if run.due <= now || has_exit {
+            let has_new_name = run.name.is_some() && run.name != own.container_name;
+            if run.due <= now || has_exit || has_new_name {
                 run.check(runtime, worker, own, &one.container).await;
+                has_freed_name |= has_new_name && run.name == own.container_name;
                 run.due = Instant::now() + (run.since.elapsed() / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             }
             wake_at = wake_at.min(run.due);
             watched.insert(key, run);
+        }
+        // So does one that is kept for a rollback.
+        if has_freed_name {
+            for run in watched.values_mut() {
+                run.due = now;
+            }
+            wake_at = now;
         }
         tokio::select! {
             changed = running.changed() => if changed.is_err() { return },
             () = sleep_until(wake_at) => {}
         }
     }
+}
+
+/// The ports on which a listener shows that the service is a server; empty = any. `None` = no evidence is needed.
+fn telling_ports(own: &Assignment) -> Option<Vec<u16>> {
+    // In a shared network, the listeners of other processes are visible.
+    if own.network == InstanceNetwork::Host || !own.container.options().network_of.is_empty() {
+        return None;
+    }
+    if own.restart.only_servers {
+        return Some(Vec::new());
+    }
+    // A slow server may listen only after its first wait has timed out. Later starts then wait longer.
+    listening::awaited_ports(own).filter(|_| own.awaited_ports.is_none())
 }
 
 impl WatchedRun {
@@ -85,12 +109,10 @@ impl WatchedRun {
         {
             self.name = Some(name.clone());
         }
-        // In a shared network, the listeners of other processes are visible.
-        let is_alone = own.network != InstanceNetwork::Host && own.container.options().network_of.is_empty();
-        if own.restart.only_servers
-            && is_alone
-            && !self.listens
-            && matches!(runtime.ports(id).await, Ok(Some(ports)) if !ports.listening.is_empty())
+        if !self.listens
+            && let Some(telling) = telling_ports(own)
+            && let Ok(Some(ports)) = runtime.ports(id).await
+            && ports.listening.iter().any(|port| telling.is_empty() || telling.contains(port))
         {
             self.listens = true;
             worker.report_listener(own.instance).await;

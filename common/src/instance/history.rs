@@ -65,6 +65,18 @@ impl InstanceHistory {
         self.0.is_empty()
     }
 
+    /// The transition since which the instance should not run.
+    #[must_use]
+    pub fn retirement(&self) -> Option<&InstanceTransition> {
+        self.0.iter().rev().take_while(|step| step.desired > DesiredState::Run).last()
+    }
+
+    /// Whether the instance has returned to its slot after it was kept for a rollback.
+    #[must_use]
+    pub fn has_returned(&self) -> bool {
+        !self.0.is_sorted_by_key(|step| step.desired)
+    }
+
     /// Returns the history with one more transition.
     #[must_use]
     pub fn with_transition(&self, mut next: InstanceTransition) -> Self {

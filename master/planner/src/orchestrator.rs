@@ -21,6 +21,7 @@ mod pre_start;
 mod pulls;
 pub mod readiness;
 mod rebalance;
+mod reserves;
 mod retries;
 mod retry_pending;
 mod rollout;
@@ -131,6 +132,10 @@ fn complete(mut draft: PlanDraft<'_>, scope: &PlanScope, upkeep: bool) -> Planne
 }
 
 fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
+    if reserves::advance(draft, service) {
+        // The next pass sees the returned instances as holders.
+        return;
+    }
     match draft.state.service_hold(service) {
         Some(Hold::Retired) => return history::delete(draft, service),
         Some(Hold::Stopped(stop)) => return stopped::advance(draft, service, stop.phase),

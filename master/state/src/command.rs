@@ -430,6 +430,19 @@ pub struct Plan {
     /// Anonymous volumes with data, which later generations mount too. Only at the eighth feature level.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept_volumes: Vec<(NodeId, String)>,
+    /// Changes of the instances that are kept for a rollback. Only at the eighth feature level.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reserves: Vec<(InstanceId, ReserveStep)>,
+}
+
+/// See [`skein_common::instance::Reserve`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReserveStep {
+    /// The instance stays warm when this plan stops it.
+    Keep,
+    /// It holds its slot again. The instance that had replaced it is its successor, as before.
+    Return,
+    Release,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -426,6 +426,10 @@ fn of_ready(
     let (progress, cause) = if state.is_held_for_handover(service.id) {
         (ProgressState::Waiting, "HandingOver")
     } else if summary::stopping(state, service) > 0 {
+        let only_lingers = service.spec.update.has_default_monitor()
+            && summary::stopping(state, service) == summary::lingering(state, service)
+            && state.handovers_to(service.id).next().is_none();
+        done.startup_period = only_lingers.then_some(Duration::ZERO);
         (ProgressState::Converging, "InstancesStopping")
     } else if readiness::ready_since(state, service).is_some_and(|since| now.since(since) < period) {
         done.summary = format!("{} (monitoring for {period:?})", done.summary);

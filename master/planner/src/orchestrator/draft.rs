@@ -16,8 +16,8 @@ use skein_common::{
 };
 use skein_master_state::{
     command::{
-        DependencyRelease, DesiredChange, JobStep, NewInstance, Plan, RebalanceStep, RolloutStep,
-        ScheduleStep,
+        DependencyRelease, DesiredChange, JobStep, NewInstance, Plan, RebalanceStep, ReserveStep,
+        RolloutStep, ScheduleStep,
     },
     state::{ClusterState, Service},
     workloads::{
@@ -200,6 +200,12 @@ impl<'a> PlanDraft<'a> {
             self.changed.insert(instance.id);
             let (instance, reason) = (instance.id, reason.to_owned());
             self.plan.desire.push(DesiredChange { instance, desired, lost: false, only_live: false, reason });
+        }
+    }
+
+    pub(super) fn change_reserve(&mut self, instance: InstanceId, step: ReserveStep) {
+        if !self.is_full(self.plan.reserves.len()) {
+            self.plan.reserves.push((instance, step));
         }
     }
 

@@ -203,7 +203,7 @@ pub fn startup_period(
         && !rollout.has_canaries(policy)
         && rollout.reason.is_empty()
         && readiness.obstacle == monitoring_obstacle(service)
-        && summary::stopping(state, service) == 0
+        && summary::stopping(state, service) == summary::lingering(state, service)
         && !state.is_held_for_handover(service.id)
         && state.handovers_to(service.id).next().is_none();
     let reachable = || state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));

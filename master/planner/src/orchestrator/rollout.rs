@@ -15,7 +15,8 @@
 //! Invariant: a rollout never leaves fewer than desired − `max_unavailable` instances Ready. Its progress is derived
 //! from the instances, so a new leader resumes it. Only verdicts are stored.
 //!
-//! See `rollout_outcome` for how a verdict is reached and `apply` for its effect.
+//! See `rollout_outcome` for how a verdict is reached, `apply` for its effect, and `reserves` for the old instances that
+//! stay warm.
 
 mod fallback;
 
@@ -28,7 +29,7 @@ use skein_master_state::state::Service;
 
 use super::{
     draft::PlanDraft,
-    pulls, retries, rollout_outcome,
+    pulls, reserves, retries, rollout_outcome,
     rollout_survey::{ReplacementCandidate, RolloutSurvey},
     slots::{InstanceWithNode, ServiceSlots, SlotHolder, misplaced},
     stranded,
@@ -178,7 +179,7 @@ fn starts_first(spec: &ServiceSpec, policy: &UpdatePolicy) -> bool {
     policy.order == UpdateOrder::StartFirst && !exclusive
 }
 
-/// Whether the automatic order starts a successor alongside this instance.
+/// Whether this instance can safely run alongside a successor. The automatic order then starts the successor first.
 fn can_overlap(draft: &PlanDraft<'_>, service: &Service, old: &InstanceWithNode<'_>) -> bool {
     let (state, spec) = (draft.state, &service.spec);
     spec.is_stateless_server()
@@ -227,6 +228,9 @@ fn finish_successions<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a
             let reason =
                 moved.map(|node| format!("moved to node {}: its successor is ready", node.description.name));
             slots.hand_over(draft, slot, reason.as_deref().unwrap_or("its successor is ready"));
+            if can_overlap(draft, slots.service, &holder) {
+                reserves::keep(draft, slots.service, &holder, &successor);
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     NodeId, Revision,
-    instance::{DesiredState, Instance, InstancePhase},
+    instance::{Instance, InstancePhase},
     node::Node,
     service::rollout::Rollout,
 };
@@ -102,7 +102,7 @@ fn reached(instance: &Instance, matches: fn(InstancePhase) -> bool) -> Option<(N
 
 /// The revision at which the instance stopped being wanted.
 fn end(instance: &Instance) -> Option<Revision> {
-    instance.history.iter().find(|step| step.desired > DesiredState::Run).map(|step| step.revision)
+    instance.history.retirement().map(|step| step.revision)
 }
 
 /// Whether its node could have kept it.

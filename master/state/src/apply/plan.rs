@@ -5,10 +5,11 @@
 //! notices this and plans again. No plan, however stale, can therefore violate these rules:
 //! - A slot has one live instance, and no instance is placed while another one in the slot may be running.
 //! - Reservations stay within the node's resources, and a host port is used only once.
-//! - `desired` only advances.
+//! - `desired` only advances, unless the instance is warm, so that its agent has never been told to stop it.
 //! - If part of a gang is skipped, the whole gang is skipped.
 
 mod devices;
+mod reserves;
 
 use std::collections::BTreeSet;
 
@@ -39,6 +40,7 @@ use crate::{
 
 /// Instances are stopped before new ones are created, so that one plan can both free a slot and fill it.
 pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandResult {
+    plan.reserves.iter().for_each(|(instance, change)| reserves::apply(step, *instance, *change));
     for change in &plan.desire {
         if !is_revived(step.state, plan, change.instance) {
             desire(step, change);
@@ -182,6 +184,7 @@ pub(super) fn insert(step: &mut ApplyContext<'_>, new: &NewInstance, desired: De
         resized: None,
         lineage: None,
         never_starts: desired != DesiredState::Run,
+        reserve: None,
         ready_since: None,
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),

@@ -190,6 +190,7 @@ fn adopt(
         resized: None,
         lineage: new.lineage,
         never_starts: false,
+        reserve: None,
         ready_since: new.observed.is_ready().then_some(at),
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),

@@ -87,9 +87,7 @@ impl ClusterState {
     fn has_yielded(&self, successor: &Instance) -> bool {
         let holder = successor.beside.and_then(|id| self.instance(id));
         holder.is_some_and(|holder| {
-            let retired_at = |one: &Instance| {
-                one.history.iter().find(|step| step.desired > DesiredState::Run).map(|step| step.at)
-            };
+            let retired_at = |one: &Instance| one.history.retirement().map(|step| step.at);
             retired_at(successor).is_some_and(|own| retired_at(holder).is_none_or(|other| own <= other))
         })
     }

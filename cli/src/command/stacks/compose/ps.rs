@@ -108,7 +108,12 @@ pub async fn containers(app: &App, service: &Service) -> Result<Vec<Instance>, F
     };
     let is_shown =
         |one: &&Instance| !has_terminated(one) || (is_latest(one) && (is_wanted(one) || service.stopped));
-    let mut found: Vec<_> = all.iter().filter(is_shown).cloned().collect();
+    // After a start-first release, the old container runs on without traffic. Scripts expect one for each replica.
+    let is_replaced = |one: &Instance| {
+        !is_wanted(one)
+            && all.iter().any(|other| other.name == one.name && is_wanted(other) && instance::is_ready(other))
+    };
+    let mut found: Vec<_> = all.iter().filter(is_shown).filter(|one| !is_replaced(one)).cloned().collect();
     found.sort_by_key(|one| (one.slot, one.name.clone()));
     let has_completed = service.status.as_ref().is_some_and(|status| status.completed > 0);
     if found.is_empty() && (service.stopped || has_completed) {

@@ -29,6 +29,12 @@ pub fn stopping(state: &ClusterState, service: &Service) -> usize {
     surplus + reachable().filter(|one| one.desired > DesiredState::Run && one.occupies().is_some()).count()
 }
 
+/// How many of the [`stopping`] instances were kept for a rollback. They have no traffic, so `up -d` does not wait for them.
+#[must_use]
+pub fn lingering(state: &ClusterState, service: &Service) -> usize {
+    state.instances_of(service.id).filter(|one| one.is_lingering() && !state.is_out_of_reach(one)).count()
+}
+
 /// For example, `2/3 ready (1 pulling)`.
 #[must_use]
 pub fn summary(state: &ClusterState, service: &Service, readiness: &ServiceReadiness) -> String {
@@ -121,7 +127,9 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
         service.lifecycle.failed.iter().filter(|slot| here.iter().all(|one| one.slot != **slot)).count();
     parts.extend((failed > 0).then(|| format!("{failed} failed")));
     let (stopping, missing) = (stopping(state, service), desired.saturating_sub(here.len() + finished));
-    parts.extend((stopping > 0).then(|| format!("{stopping} stopping")));
+    let warm = state.instances_of(service.id).filter(|one| one.is_warm()).count();
+    parts.extend((stopping > warm).then(|| format!("{} stopping", stopping - warm)));
+    parts.extend((warm > 0).then(|| format!("{warm} kept for a rollback")));
     let is_global = service.spec.mode.is_per_node();
     parts.extend((missing > 0 && !is_global).then(|| format!("{missing} not created yet")));
     // A project's user sees a rollout only while it replaces containers with another version, or has a problem.

@@ -38,6 +38,10 @@ pub(super) fn of_update<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<
     const REASON: &str = "its successor does not fit alongside it";
     let state = draft.state;
     slots.service.rollout.as_ref().filter(|rollout| rollout.phase == RolloutPhase::Running)?;
+    // Its exit may make room.
+    if state.instances_of(slots.service.id).any(|one| one.is_lingering()) {
+        return None;
+    }
     let must_serve = u32::from(policy(slots.service).order != UpdateOrder::Automatic);
     for (slot, holder, successor) in slots.successions() {
         let is_stuck = successor.node.is_none()

@@ -38,7 +38,7 @@ pub(in crate::apply) fn record(step: &mut ApplyContext<'_>, instance: &Instance)
     if service.lifecycle.has_finished(instance.slot)
         || is_surplus(&service.spec, instance.slot)
         || !state.spec_of(instance).is_some_and(|spec| keeps_results(state, spec, &service.spec))
-        || state.instances_in(service.id, instance.slot).any(|other| other.is_live())
+        || state.instances_in(service.id, instance.slot).any(|other| other.is_live() || other.is_warm())
     {
         return;
     }

@@ -61,7 +61,7 @@ fn is_ready(state: &ClusterState, deployment: &Deployment) -> bool {
     let is_calm = |id: ServiceId| {
         state.instances_of(id).filter(|one| !state.is_out_of_reach(one)).all(|one| match one.is_live() {
             true => !state.is_unconfirmed(one),
-            false => one.desired == DesiredState::Run || one.occupies().is_none(),
+            false => one.desired == DesiredState::Run || one.occupies().is_none() || one.is_lingering(),
         })
     };
     let mut is_monitored = false;
@@ -74,7 +74,10 @@ fn is_ready(state: &ClusterState, deployment: &Deployment) -> bool {
         });
         match service {
             Some(service) if is_only_monitored(state, service) => is_monitored = true,
-            Some(service) if history::is_settled(state, service) => {}
+            Some(service) if history::is_settled(state, service) => {
+                is_monitored |= service.spec.update.has_default_monitor()
+                    && state.instances_of(service.id).any(|one| one.is_lingering());
+            }
             _ => return false,
         }
     }

@@ -49,6 +49,11 @@ impl SimCluster {
                 self.stop_wished
                     .entry(instance.id)
                     .or_insert((now, drain::limit(&self.raft.state, instance)));
+            } else if let StateChange::Instance { instance, .. } = change
+                && instance.is_live()
+                && before.instance(instance.id).is_some_and(|old| old.is_warm())
+            {
+                self.stop_wished.remove(&instance.id);
             }
         }
         let after = &self.raft.state;

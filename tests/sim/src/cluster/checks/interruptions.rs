@@ -138,6 +138,10 @@ impl SimCluster {
                 ledger.return_slot(after, old);
             } else if old.is_some() && instance.is_live() {
                 ledger.given_up.remove(&instance.id);
+                if old.is_some_and(|old| old.is_warm()) {
+                    let slot = after.instances_in(instance.service, instance.slot);
+                    slot.filter(|one| !one.is_live()).for_each(|ended| ledger.return_slot(after, ended));
+                }
             } else if old.is_none() && instance.node.is_some() {
                 let previous = ledger.placed.insert((instance.service, instance.slot), instance.id);
                 let is_here =

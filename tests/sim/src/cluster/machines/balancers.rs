@@ -151,9 +151,9 @@ impl SimCluster {
         let Some(leader) = self.masters[master].leads.as_deref() else { return };
         let stops = told.iter().filter(|one| one.desired > DesiredState::Run).map(|one| one.instance);
         let mut leaving = stops.filter_map(|id| leader.state.instance(id)).filter(|i| may_serve(i));
-        if let Some(early) = leaving.find(|instance| !leader.released.contains(&instance.id)) {
+        if let Some(early) = leaving.find(|one| one.is_warm() || !leader.released.contains(&one.id)) {
             let name = leader.state.instance_name(early);
-            self.fail(format!("{name} is told to stop, and balancers have not let go of it"));
+            self.fail(format!("{name} is told to stop, although balancers or a rollback may still need it"));
         }
     }
 
