@@ -90,7 +90,7 @@ pub async fn deploy(
     let Some(started) = Box::pin(start(app, &stack, &known, options, None)).await? else { return Ok(()) };
     wait(app, &stack, &started, options).await?;
     if !options.wait.detach {
-        Box::pin(availability::summarize(app, &stack)).await;
+        Box::pin(availability::summarize(app, &stack, &started)).await;
     }
     Ok(())
 }
@@ -129,6 +129,7 @@ pub(super) async fn start(
         }
     }
     print_changes(app, &started, &response.services, &known, options.dry_run)?;
+    availability::announce_outage(app, stack, &started);
     if options.dry_run {
         return Ok(None);
     }

@@ -86,6 +86,8 @@ async fn a_server_that_a_release_interrupts_is_told_the_line_to_add() -> Result<
         notes.contains("no database in /db or /uploads") && notes.contains("order: start-first"),
         "{notes}"
     );
+    assert_eq!(notes.matches("a release stops").count(), 1, "{notes}");
+    assert!(notes.find("a release stops") < notes.find("is lost"), "it precedes the wait: {notes}");
     let chosen = format!("image: 'a:1', {uploads}, deploy: {{ update_config: {{ order: stop-first }} }}");
     assert!(!up(high, &chosen).await?.contains("a release stops"));
     shop.cluster.stop().await

@@ -110,21 +110,29 @@ fn release_advice(spec: &ServiceSpec) -> Option<String> {
     Some(format!("a release stops {} before its successor starts; {remedy}", spec.name))
 }
 
-/// Follows a release that has failed, and has left servers without their previous version.
-pub fn explain_outage(app: &App, stack: &Stack, deployment: &Deployment, failure: &Failure) {
-    let is_updated = |name: &str| {
-        deployment.services.iter().any(|one| one.name == name && one.change() == DeployedChange::Updated)
-    };
-    let Failure::NotConverged(goals) = failure else { return };
+fn is_updated(deployment: &Deployment, spec: &ServiceSpec) -> bool {
+    deployment.services.iter().any(|one| one.name == spec.name && one.change() == DeployedChange::Updated)
+}
+
+/// Names the highly available servers that a deployment is about to interrupt.
+pub fn announce_outage(app: &App, stack: &Stack, deployment: &Deployment) {
     let specs = stack.services.iter().map(|one| &one.spec);
+    let updated = specs.filter(|spec| spec.is_highly_available() && is_updated(deployment, spec));
+    updated.filter_map(release_advice).for_each(|line| app.terminal.note(&printable(&line)));
+}
+
+/// Follows a release that has failed, and has left other servers without their previous version.
+pub fn explain_outage(app: &App, stack: &Stack, deployment: &Deployment, failure: &Failure) {
+    let Failure::NotConverged(goals) = failure else { return };
+    let specs = stack.services.iter().map(|one| &one.spec).filter(|spec| !spec.is_highly_available());
     let failed =
-        specs.filter(|spec| is_updated(&spec.name) && goals.iter().any(|goal| goal.name == spec.name));
+        specs.filter(|spec| is_updated(deployment, spec) && goals.iter().any(|goal| goal.name == spec.name));
     failed.filter_map(release_advice).for_each(|line| app.terminal.note(&printable(&line)));
 }
 
 /// Prints what would interrupt a highly available stack: releases, and the loss of each node. Of other stacks, it reports
 /// only replicas that add no redundancy. The deployment does not depend on this, so a failed call is ignored.
-pub async fn summarize(app: &App, stack: &Stack) {
+pub async fn summarize(app: &App, stack: &Stack, deployment: &Deployment) {
     let specs = || stack.services.iter().map(|one| &one.spec);
     let is_wanted = specs().any(ServiceSpec::is_highly_available);
     if !is_wanted && !specs().any(|spec| spec.replicas() > Some(1) && spec.kept_writes().next().is_some()) {
@@ -142,7 +150,8 @@ pub async fn summarize(app: &App, stack: &Stack) {
         lines.push(format!("{stack} keeps serving if any one node is lost"));
         lines.extend((!explained.has_entry_point).then(|| ENTRY_POINT.to_owned()));
     }
-    lines.extend(specs().filter(|_| is_wanted).filter_map(release_advice));
+    lines
+        .extend(specs().filter(|spec| is_wanted && !is_updated(deployment, spec)).filter_map(release_advice));
     for line in lines {
         app.terminal.note(&printable(&line));
     }

@@ -243,7 +243,7 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
             let result = outcome::wait(app, &stack, started, &options).await;
             result.inspect_err(|failure| availability::explain_outage(app, &stack, started, failure))?;
             if args.detach || args.wait {
-                Box::pin(availability::summarize(app, &stack)).await;
+                Box::pin(availability::summarize(app, &stack, started)).await;
             }
         }
         let others = [&changed[..], &kept.active].concat();
