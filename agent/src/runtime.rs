@@ -527,6 +527,10 @@ pub trait ContainerRuntime: VolumeRuntime {
         Ok(None)
     }
 
+    /// Like [`Self::ports`], but connects to a container whose sockets the agent cannot see: to the `awaited` ports, or
+    /// else to the exposed ones. `None` = it still cannot tell.
+    async fn listeners(&self, id: &str, awaited: &[u16]) -> Result<Option<ContainerPorts>, RuntimeError>;
+
     /// Returns the container's health check, from its spec or its image. `None` = it has none, or the engine runs it
     /// often enough at the start.
     async fn slow_health_check(&self, _id: &str) -> Result<Option<HealthCommand>, RuntimeError> {

@@ -596,6 +596,7 @@ pub(crate) fn probe(
         kind,
         assignment: Arc::clone(assignment),
         uptime: record.probing.uptime(situation.now),
+        has_served: record.has_served(),
         target: probes.get(kind).and_then(|probe| probe::target(&probe.test, container, assignment)),
     };
     (kinds.into_iter().map(run).collect(), next)

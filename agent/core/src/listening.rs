@@ -1,9 +1,10 @@
-//! Decides when an instance without probes has finished starting, from the ports on which it listens.
+//! Decides when a server without a check is ready, from the ports on which it listens.
 //!
-//! Invariant: the wait never fails the instance, because a process may have no reason to listen. It is bounded, except
-//! with `Assignment::must_listen`, where the rollout's progress deadline ends it.
+//! A server is an instance that declares a TCP port, or for which the masters set `Assignment::awaited_ports`. The wait
+//! runs as an implicit startup probe, at every start of its container.
 //!
-//! The masters request the wait with `Assignment::awaited_ports`. It runs as an implicit startup probe.
+//! Invariant: only a listener ends the wait early. The wait never fails the instance, because a process may have no
+//! reason to listen.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -12,24 +13,39 @@ use skein_common::{
     service::{Probe, ProbeTest, Probes},
 };
 
-use crate::ProbeOutcome;
 pub use crate::container::ContainerPorts;
+use crate::{ProbeOutcome, ProbeRun};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A request may be waiting for the instance, and many servers listen within moments, so the first checks are frequent.
 const START_INTERVAL: Duration = Duration::from_millis(25);
 const START_PERIOD: Duration = Duration::from_millis(500);
-/// The timeout if the service declares a port.
-const DECLARED_TIMEOUT: Duration = Duration::from_secs(120);
+/// A shorter wait is not reported. It would cost a commit, and hide the cause of the previous attempt's exit.
+const REPORTED_AFTER: Duration = Duration::from_secs(3);
+/// The timeout if the process is expected to listen on a declared port.
+const EXPECTED_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout if only the image exposes a port. Workers often share the image of a server.
 const EXPOSED_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout if nothing suggests that the process is a server.
-const UNDECLARED_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout if the process may never listen. Compose files often declare ports that nothing uses.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The ports on one of which the instance must listen to be ready; empty = any. `None` = it need not listen.
+#[must_use]
+pub fn awaited_ports(assignment: &Assignment) -> Option<Vec<u16>> {
+    if assignment.container.has_readiness_check() {
+        return None;
+    }
+    assignment.awaited_ports.clone().or_else(|| {
+        let declared = assignment.declared_ports.iter();
+        let tcp: Vec<u16> = declared.filter_map(|port| port.strip_suffix("/tcp")?.parse().ok()).collect();
+        (!tcp.is_empty()).then_some(tcp)
+    })
+}
 
 /// The instance's probes, including the implicit one. Only its timing is used; [`outcome`] is its check.
 pub(crate) fn probes(assignment: &Assignment) -> Cow<'_, Probes> {
     let declared = &assignment.container.probes;
-    if assignment.awaited_ports.is_none() || declared.startup.is_some() {
+    if awaited_ports(assignment).is_none() {
         return Cow::Borrowed(declared);
     }
     let check = Probe::new(ProbeTest::Exec(Vec::new()));
@@ -43,27 +59,38 @@ pub(crate) fn probes(assignment: &Assignment) -> Cow<'_, Probes> {
     Cow::Owned(Probes { startup: Some(Box::new(probe)), ..declared.clone() })
 }
 
-/// One of the `awaited` ports is enough, because services often declare ports that they do not use.
+/// Judges the ports of a running container; `None` = the agent cannot tell whether it listens.
 #[must_use]
-pub fn outcome(awaited: &[u16], must_listen: bool, ports: &ContainerPorts, uptime: Duration) -> ProbeOutcome {
-    let (timeout, expected) = match (awaited.first(), ports.exposed.first()) {
-        (Some(port), _) => (DECLARED_TIMEOUT, format!("port {port}")),
-        (None, Some(port)) => (EXPOSED_TIMEOUT, format!("port {port}")),
-        (None, None) => (UNDECLARED_TIMEOUT, "a port".to_owned()),
-    };
-    let is_listening = ports.listening.iter().any(|port| awaited.is_empty() || awaited.contains(port));
-    if is_listening || (uptime >= timeout && !must_listen) {
+pub fn outcome(run: &ProbeRun, ports: Option<&ContainerPorts>) -> ProbeOutcome {
+    let own = &run.assignment;
+    let awaited = awaited_ports(own).unwrap_or_default();
+    // One port is enough, because services often declare ports that they do not use.
+    let counts = |port: &u16| awaited.is_empty() || awaited.contains(port);
+    if ports.is_some_and(|ports| ports.listening.iter().any(counts)) {
         return ProbeOutcome::Passed;
     }
-    if must_listen {
-        return ProbeOutcome::Failed(format!(
-            "waiting for the process to listen on {expected}; if it is not meant to, add a healthcheck"
-        ));
-    }
-    ProbeOutcome::Failed(format!(
-        "waiting up to {} s for the process to listen on {expected}",
-        timeout.as_secs()
-    ))
+    let is_expected = own.awaited_ports.is_some() || run.has_served;
+    let (timeout, expected) = match (awaited.first(), ports.and_then(|ports| ports.exposed.first())) {
+        (Some(port), _) if is_expected => (EXPECTED_TIMEOUT, format!("port {port}")),
+        (Some(port), _) => (SHORT_TIMEOUT, format!("port {port}")),
+        (None, Some(port)) => (EXPOSED_TIMEOUT, format!("port {port}")),
+        (None, None) => (SHORT_TIMEOUT, "a port".to_owned()),
+    };
+    // The masters may stop another server as soon as this one is ready.
+    let may_take_over = own.awaited_ports.as_ref().is_some_and(|ports| !ports.is_empty());
+    let problem = match ports {
+        None if may_take_over => {
+            format!("cannot tell whether the process listens on {expected}; add a healthcheck")
+        }
+        _ if own.must_listen => {
+            format!(
+                "waiting for the process to listen on {expected}; if it is not meant to, add a healthcheck"
+            )
+        }
+        _ if run.uptime >= timeout => return ProbeOutcome::Passed,
+        _ => format!("waiting up to {} s for the process to listen on {expected}", timeout.as_secs()),
+    };
+    if run.uptime < REPORTED_AFTER { ProbeOutcome::Unknown } else { ProbeOutcome::Failed(problem) }
 }
 
 /// Describes the first of the routes' ports on which the container does not listen.
@@ -75,40 +102,4 @@ pub fn closed_route(route_ports: &[u16], ports: &ContainerPorts) -> Option<Strin
         None => "a server must listen on 0.0.0.0, not on 127.0.0.1".to_owned(),
     };
     Some(format!("a route leads to port {closed}, on which nothing listens; {hint}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn a_successor_that_must_listen_never_passes_by_waiting() {
-        let passes = |port| {
-            let ports = ContainerPorts { exposed: BTreeSet::new(), listening: [port].into() };
-            outcome(&[80], true, &ports, Duration::from_hours(1)) == ProbeOutcome::Passed
-        };
-        assert_eq!([9090, 80].map(passes), [false, true]);
-    }
-
-    #[test]
-    fn the_wait_is_longer_the_more_likely_the_process_is_a_server() {
-        for (awaited, exposed, listening, seconds) in [
-            (vec![80, 443], None, Some(443), 0),
-            (vec![80], None, Some(9090), 120),
-            (vec![], Some(80), Some(3000), 0),
-            (vec![], Some(80), None, 60),
-            (vec![], None, None, 10),
-        ] {
-            let ports = ContainerPorts {
-                exposed: BTreeSet::from_iter(exposed),
-                listening: BTreeSet::from_iter(listening),
-            };
-            let passes = |uptime: &u64| {
-                outcome(&awaited, false, &ports, Duration::from_secs(*uptime)) == ProbeOutcome::Passed
-            };
-            assert_eq!((0..600).find(passes), Some(seconds), "{awaited:?} {ports:?}");
-        }
-    }
 }

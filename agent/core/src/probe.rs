@@ -29,6 +29,8 @@ pub struct ProbeRun {
     pub target: Option<SocketAddr>,
     /// How long the container has been running.
     pub uptime: Duration,
+    /// See `ObservedState::has_served`.
+    pub has_served: bool,
 }
 
 /// The result of a check.

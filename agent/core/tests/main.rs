@@ -7,6 +7,7 @@ mod deadlines;
 mod early_health;
 mod leftovers;
 mod lifecycle;
+mod listening;
 mod memory_shortage;
 mod model;
 mod probes;

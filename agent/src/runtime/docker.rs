@@ -341,13 +341,20 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn ports(&self, id: &str) -> Result<Option<ContainerPorts>, RuntimeError> {
-        // Sockets are read first, so that a container that has just exited is not mistaken for an invisible one.
-        let container = id.to_owned();
-        let listening =
-            task::spawn_blocking(move || sockets::listening(&cgroup::processes(&container))).await;
-        let running = self.inspect_raw(id).await?.filter(view::is_running);
-        let running = running.ok_or_else(|| RuntimeError::NotFound(id.to_owned()))?;
-        Ok(listening.ok().flatten().and_then(|listening| sockets::ports(&running, listening)))
+        Ok(sockets::read(&self.inspect_running(id).await?).await)
+    }
+
+    async fn listeners(&self, id: &str, awaited: &[u16]) -> Result<Option<ContainerPorts>, RuntimeError> {
+        let container = self.inspect_running(id).await?;
+        if let Some(ports) = sockets::read(&container).await {
+            return Ok(Some(ports));
+        }
+        let exposed = sockets::exposed(&container);
+        let Some(address) = container.network_settings.and_then(view::address) else { return Ok(None) };
+        let ports = sockets::connect(address, awaited, exposed).await;
+        // After an exit, the address may belong to another container.
+        self.inspect_running(id).await?;
+        Ok(ports)
     }
 
     async fn slow_health_check(&self, id: &str) -> Result<Option<super::HealthCommand>, RuntimeError> {

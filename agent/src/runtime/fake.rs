@@ -27,10 +27,10 @@ use self::{
     engine::{FakeContainer, FakeEngineState},
 };
 use super::{
-    ContainerConfig, ContainerHealth, ContainerPath, ContainerRuntime, ContainerSample, ContainerStatus,
-    ContainerStream, ContainerView, ExecCommand, ExecCompletion, ImageOrigin, ImageStore, LogLine, LogQuery,
-    MainProcess, MemoryGauges, Owner, RegistryLogin, RunningExec, RuntimeError, RuntimeEvent, StoredImage,
-    StreamTarget, TerminalSize,
+    ContainerConfig, ContainerHealth, ContainerPath, ContainerPorts, ContainerRuntime, ContainerSample,
+    ContainerStatus, ContainerStream, ContainerView, ExecCommand, ExecCompletion, ImageOrigin, ImageStore,
+    LogLine, LogQuery, MainProcess, MemoryGauges, Owner, RegistryLogin, RunningExec, RuntimeError,
+    RuntimeEvent, StoredImage, StreamTarget, TerminalSize,
 };
 use crate::host::clock::Clock;
 
@@ -336,6 +336,12 @@ impl ContainerRuntime for FakeRuntime {
             std::future::pending::<()>().await;
         }
         Ok("fake 1".to_owned())
+    }
+
+    /// Every process listens from its start.
+    async fn listeners(&self, _id: &str, awaited: &[u16]) -> Result<Option<ContainerPorts>, RuntimeError> {
+        let listening = [awaited.first().copied().unwrap_or(80)].into();
+        Ok(Some(ContainerPorts { listening, ..ContainerPorts::default() }))
     }
 
     async fn owners(&self) -> Result<Vec<Owner>, RuntimeError> {

@@ -99,12 +99,9 @@ impl Prober {
     }
 
     async fn check_listening(&self, run: &ProbeRun) -> ProbeOutcome {
-        let awaited = run.assignment.awaited_ports.as_deref().unwrap_or_default();
-        match self.runtime.ports(&run.container).await {
-            Ok(Some(ports)) => listening::outcome(awaited, run.assignment.must_listen, &ports, run.uptime),
-            Ok(None) => ProbeOutcome::Passed,
-            Err(_) => ProbeOutcome::Unknown,
-        }
+        let awaited = listening::awaited_ports(&run.assignment).unwrap_or_default();
+        let ports = self.runtime.listeners(&run.container, &awaited).await;
+        ports.map_or(ProbeOutcome::Unknown, |ports| listening::outcome(run, ports.as_ref()))
     }
 
     async fn run_check(&self, probe: &Probe, run: &ProbeRun) -> ProbeOutcome {

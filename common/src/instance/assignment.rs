@@ -55,7 +55,7 @@ pub struct Assignment {
     /// The volumes and host paths to which no container outside the cluster may write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclusive_sources: Vec<String>,
-    /// The instance is ready only once it listens on one of these TCP ports, or on any port if the list is empty.
+    /// The instance is expected to listen on one of these TCP ports, or on any port if the list is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_ports: Option<Vec<u16>>,
     /// The wait for `awaited_ports` has no timeout, because the instance would replace one that serves.
@@ -64,7 +64,7 @@ pub struct Assignment {
     /// The container ports to which routes lead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub route_ports: Vec<u16>,
-    /// The ports that a project's service publishes or exposes, such as `80/tcp`.
+    /// The ports that the service publishes or exposes, such as `80/tcp`. Empty for a one-off command or a `pre_start` step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub declared_ports: Vec<String>,
     /// The service may scale to zero, so the agent reports the ports on which the running container listens.

@@ -1,8 +1,8 @@
 //! Decides what the readiness of a rollout's instances proves.
 //!
-//! Without a check, an instance is ready as soon as its process runs. A rollout that continued immediately could then
-//! replace every replica of a server before the first one listens. Agents therefore report the ports on which a
-//! container listened when they stopped it, and its successors must listen too.
+//! A server need not declare its port, and may be slow to open it. A rollout that continued immediately could then
+//! replace every replica before the first one listens. Agents therefore report the ports on which a container listened
+//! when they stopped it, and its successors must listen too.
 //!
 //! Invariant: without such a report, nothing is assumed, and the rollout monitors each batch.
 
@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     Revision,
-    instance::{DesiredState, STARTUP_PERIOD},
+    instance::{DesiredState, Instance, InstancePhase, STARTUP_PERIOD},
     service::{Protocol, ServiceSpec, UpdatePolicy, rollout::RolloutPhase},
 };
 
@@ -98,12 +98,26 @@ pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
         })
 }
 
-/// The ports on one of which a new instance must listen to be ready; empty = any. `None` = it need not listen.
-pub(crate) fn awaited_ports(state: &ClusterState, service: &Service) -> Option<Vec<u16>> {
-    if !policy(service).has_default_monitor() {
+/// The ports on one of which the instance must listen because its predecessors did; empty = any. `None` = none did.
+pub(crate) fn awaited_ports(
+    state: &ClusterState,
+    service: &Service,
+    instance: &Instance,
+) -> Option<Vec<u16>> {
+    if !state.is_current(instance) || service.spec.networking.uses_host() {
         return None;
     }
-    let (listened, _) = listened(state, service).filter(|(ports, _)| !ports.is_empty())?;
+    let is_starting = instance.observed.progress.phase < InstancePhase::Ready;
+    let in_rollout = is_starting.then(|| listened(state, service)).flatten();
+    // A replica that was stopped for a move or a restore, or by a user.
+    let earlier = state
+        .instances_in(service.id, instance.slot)
+        .filter(|one| one.observed.progress.phase.is_terminal() && state.is_current(one));
+    let mut listened = in_rollout.map(|(ports, _)| ports).unwrap_or_default();
+    listened.extend(earlier.filter_map(|one| one.observed.listened.as_ref()).flatten());
+    if listened.is_empty() {
+        return None;
+    }
     let declared = service.spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     Some(declared.map(|port| port.container_port).filter(|port| listened.contains(port)).collect())
 }

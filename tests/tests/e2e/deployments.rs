@@ -2,12 +2,13 @@
 //!
 //! Invariant tested throughout: no request fails.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use anyhow::{Result, ensure};
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
     traffic::{Traffic, TrafficShape},
+    wait,
 };
 
 /// A stack whose only service publishes port 8080.
@@ -22,6 +23,64 @@ fn stack(service: &str, port: u16, command: &str) -> String {
     healthcheck: {{ test: [CMD, /skein-sample, --healthcheck], interval: 1s }}
     deploy: {{ update_config: {{ order: start-first, monitor: 1s }} }}"
     )
+}
+
+const SERVICES: u16 = 20;
+
+/// Every release after the first exits before it listens, at another moment and with its own exit code.
+fn release(round: u16) -> String {
+    let service = |number: u16| {
+        let delay = (number * 37 + round * 11) % 500;
+        let crash = format!(
+            "SAMPLE_START_AFTER_MS: 600000, SAMPLE_EXIT_AFTER_MS: {delay}, SAMPLE_EXIT_CODE: {}",
+            10 + round
+        );
+        format!(
+            "  web{number}:
+    image: skein-sample:v1
+    environment: {{ {} }}
+    ports: ['{}:8080']
+    healthcheck: {{ disable: true }}
+    deploy: {{ restart_policy: {{ delay: 5m }}, update_config: {{ failure_action: pause }} }}
+",
+            if round == 0 { "" } else { &crash },
+            8100 + number
+        )
+    };
+    format!(
+        "x-skein: {{ availability: high }}\nservices:\n{}",
+        (0..SERVICES).map(service).collect::<String>()
+    )
+}
+
+/// The concurrent starts keep the machine busy, so that Docker notices each exit late.
+pub async fn two_hundred_crashing_releases_never_stop_the_old_version() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    cluster.deploy("shop", &release(0)).await?;
+    let old = cluster.containers().await?;
+    ensure!(old.len() == usize::from(SERVICES));
+    for round in 1..=200 / SERVICES {
+        fs::write(cluster.directory().join("shop.yaml"), release(round))?;
+        cluster.skein(&["stack", "deploy", "-c", "shop.yaml", "shop", "--detach"]).await?;
+        let cause = format!("exit code {}", 10 + round);
+        for service in (0..SERVICES).map(|number| format!("shop_web{number}")) {
+            wait::until(&format!("{service} shows {cause}"), Duration::from_mins(2), async || {
+                let table = cluster.skein(&["service", "ps", &service]).await;
+                let table = table.map_err(|error| format!("{error:#}"))?;
+                wait::expect(table.contains(&cause), || table.clone())
+            })
+            .await?;
+        }
+    }
+    // The stop of a replaced container follows its drain.
+    wait::throughout("the old containers run", Duration::from_secs(10), async || {
+        let running = cluster.containers().await.map_err(|error| format!("{error:#}"))?;
+        let stopped = old.iter().find(|old| running.iter().all(|one| one.id != old.id));
+        stopped.map_or(Ok(()), |old| Err(format!("{} has stopped", old.name)))
+    })
+    .await?;
+    cluster.machines.passed();
+    Ok(())
 }
 
 pub async fn traffic_follows_deployments_and_their_rollbacks() -> Result<()> {

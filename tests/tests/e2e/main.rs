@@ -283,6 +283,7 @@ fn slow_tests() -> Vec<MachineTest> {
         images::a_pull_reaches_runs_first_and_services_with_the_next_up,
         history::followed_lines_appear_once_across_restarts_of_all_daemons,
         history::a_full_disk_and_a_power_loss_harm_neither_raft_nor_containers,
+        deployments::two_hundred_crashing_releases_never_stop_the_old_version,
         status::dead_servers_and_crashing_dependencies_are_reported,
         metrics::charts_of_short_runs_and_a_rollout_agree_with_prometheus,
         metrics::stored_metrics_agree_with_prometheus_and_survive_the_leader,

@@ -64,6 +64,10 @@ impl InstanceRecord {
         }
     }
 
+    pub(crate) const fn has_served(&self) -> bool {
+        self.has_served
+    }
+
     pub(crate) fn mark_server(&mut self, now: Timestamp) {
         if !std::mem::replace(&mut self.has_served, true) {
             self.touch(now);

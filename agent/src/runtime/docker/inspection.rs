@@ -122,6 +122,11 @@ impl DockerRuntime {
         Ok(Some(view))
     }
 
+    pub(super) async fn inspect_running(&self, id: &str) -> Result<ContainerInspectResponse, RuntimeError> {
+        let running = self.inspect_raw(id).await?.filter(view::is_running);
+        running.ok_or_else(|| RuntimeError::NotFound(id.to_owned()))
+    }
+
     pub(super) async fn inspect_raw(
         &self,
         id: &str,

@@ -72,6 +72,7 @@ fn run_of(test: ProbeTest, target: Option<SocketAddr>, container: &str) -> Probe
     ProbeRun {
         attempt: 1,
         uptime: Duration::ZERO,
+        has_served: false,
         instance: InstanceId::from_random(1),
         container: container.to_owned(),
         kind: ProbeKind::Liveness,

@@ -7,7 +7,7 @@ use skein_master_state::{state::Service, workloads::handovers::HandoverStep};
 use super::{draft::PlanDraft, readiness};
 
 /// Completes the handovers to a service once all its instances have been ready for `monitor`. A container without a
-/// health check is ready before it listens, and a faulty one before it exits.
+/// health check is ready before it can serve, and a faulty one before it exits.
 pub(super) fn advance(draft: &mut PlanDraft<'_>, service: &Service) {
     let state = draft.state;
     if state.handovers_to(service.id).next().is_none()

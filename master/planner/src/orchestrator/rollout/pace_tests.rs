@@ -121,6 +121,23 @@ fn a_successor_must_listen_if_its_predecessor_did() {
 }
 
 #[test]
+fn a_new_replica_is_expected_to_listen_once_another_has() {
+    for (has_served, awaited) in [(false, None), (true, Some(vec![80]))] {
+        let mut cluster = Cluster::new(1);
+        let id = cluster.create(server());
+        cluster.settle();
+        cluster.report_change(cluster.live(id)[0].id, |observed| observed.has_served = has_served);
+        cluster.scale(id, 5);
+        cluster.plan_out();
+        let mut sent = SentAssignments::new(cluster.node("n1"), 1);
+        let update = sent.full_update(&cluster.state, &ConnectionDrains::default());
+        let AssignmentContent::Full(all) = update.content else { panic!("a whole set") };
+        let new = all.into_iter().find(|one| one.slot == 5).unwrap();
+        assert_eq!((new.declared_ports, new.awaited_ports), (vec!["80/tcp".to_owned()], awaited));
+    }
+}
+
+#[test]
 fn a_batch_that_started_before_its_ports_were_known_is_monitored() {
     let mut spec = server();
     spec.update.order = UpdateOrder::StartFirst;
