@@ -431,6 +431,16 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Whether the image is on the node.
     async fn has_image(&self, image: &str) -> Result<bool, RuntimeError>;
 
+    /// Returns the image's platform, such as `linux/amd64`; empty = unknown, and `None` = it is not on the node.
+    async fn image_platform(&self, image: &str) -> Result<Option<String>, RuntimeError> {
+        Ok(self.has_image(image).await?.then(String::new))
+    }
+
+    /// Whether a process holds this port of the node, so that no container can publish it.
+    fn is_port_taken(&self, _protocol: skein_common::service::Protocol, _port: u16) -> bool {
+        false
+    }
+
     async fn pull(&self, image: &str) -> Result<(), RuntimeError>;
 
     /// Like [`ContainerRuntime::pull`], but with these credentials instead of the node's.

@@ -23,6 +23,7 @@ mod relay;
 mod replicated_volumes;
 mod restore;
 mod staging;
+mod start_needs;
 mod survey;
 mod volumes;
 

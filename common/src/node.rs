@@ -82,6 +82,15 @@ pub struct Platform {
     pub arch: String,
 }
 
+impl Platform {
+    /// Whether the CPU executes an image of this platform, such as `linux/amd64`. An unknown architecture may work.
+    #[must_use]
+    pub fn runs(&self, image_platform: &str) -> bool {
+        let (own, image) = (self.arch.as_str(), image_platform.split('/').nth(1).unwrap_or_default());
+        own == image || matches!((own, image), ("", _) | (_, "") | ("amd64", "386") | ("arm64", "arm"))
+    }
+}
+
 /// Whether the node may run instances, as set by the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Availability {

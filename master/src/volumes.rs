@@ -13,6 +13,7 @@ mod relay;
 mod removals;
 mod repository;
 mod retired_masters;
+pub mod start_checks;
 mod step;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

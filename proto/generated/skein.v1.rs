@@ -6980,6 +6980,42 @@ pub struct SurveyNodeStorage {
     /// Check whether the node can hold replicated volumes.
     #[prost(bool, tag = "2")]
     pub checks_replication: bool,
+    /// Check whether containers with these needs could start.
+    #[prost(message, optional, tag = "3")]
+    pub start_needs: ::core::option::Option<StartNeeds>,
+}
+/// What containers need from a node, besides capacity.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StartNeeds {
+    /// Bind sources and device files.
+    #[prost(string, repeated, tag = "1")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Host ports that no other process may use.
+    #[prost(uint32, repeated, tag = "2")]
+    pub tcp_ports: ::prost::alloc::vec::Vec<u32>,
+    /// Like tcp_ports.
+    #[prost(uint32, repeated, tag = "3")]
+    pub udp_ports: ::prost::alloc::vec::Vec<u32>,
+    /// Images, which must be built for the node's architecture.
+    #[prost(string, repeated, tag = "4")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The result of checking StartNeeds. A need that the node cannot check counts as met.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct UnmetStartNeeds {
+    /// The paths and images that the node lacks, and the ports that are in use.
+    #[prost(message, optional, tag = "1")]
+    pub missing: ::core::option::Option<StartNeeds>,
+    /// The platform of each requested image that the node has, such as linux/amd64.
+    #[prost(map = "string, string", tag = "2")]
+    pub image_platforms: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// Whether a node can hold replicated volumes.
 #[derive(Debug)]
@@ -7134,6 +7170,9 @@ pub struct VolumeTaskResult {
     /// For BackUpVolumes, the directories of the saved volumes to which no container had written yet.
     #[prost(string, repeated, tag = "6")]
     pub unwritten_directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The result of SurveyNodeStorage.start_needs. An agent of version 0.7 leaves it unset.
+    #[prost(message, optional, tag = "7")]
+    pub unmet_start_needs: ::core::option::Option<UnmetStartNeeds>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7335,6 +7374,32 @@ pub struct Rollout {
     /// When the phase was last set.
     #[prost(message, optional, tag = "8")]
     pub changed_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// How the generation's responses compare with those of the previous one. After an automatic rollback, it describes
+    /// the generation that was abandoned.
+    #[prost(message, optional, tag = "30")]
+    pub traffic: ::core::option::Option<TrafficJudgment>,
+}
+/// The comparison of two versions of a service, by the responses that the balancers have seen.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficJudgment {
+    /// The result of the comparison.
+    #[prost(enumeration = "TrafficVerdict", tag = "1")]
+    pub verdict: i32,
+    /// The verdict and both versions' counts, for people.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    /// Number of requests to the new version on which the verdict is based.
+    #[prost(uint64, tag = "3")]
+    pub requests: u64,
+    /// Number of those requests that got a 5xx status, timed out, or lost their connection.
+    #[prost(uint64, tag = "4")]
+    pub failed: u64,
+    /// Number of requests to the previous version.
+    #[prost(uint64, tag = "5")]
+    pub previous_requests: u64,
+    /// Number of those requests that failed.
+    #[prost(uint64, tag = "6")]
+    pub previous_failed: u64,
 }
 /// Computed from the instances at the time of the response. A status change alone does not count as a change to the
 /// service; WatchServices sends it only with include_status.
@@ -7903,7 +7968,7 @@ pub struct UpdatePolicy {
     /// Tolerated share of failed instances, in thousandths of the service's instances; at most 1000.
     #[prost(uint32, tag = "5")]
     pub max_failure_permille: u32,
-    /// Default: pause.
+    /// Default: pause. With high availability, a failed update is rolled back.
     #[prost(enumeration = "FailureAction", tag = "6")]
     pub failure_action: i32,
     /// The rollout fails if no instance becomes Ready for this long. Default: 10 min. 0 disables the deadline.
@@ -7919,6 +7984,9 @@ pub struct UpdatePolicy {
     /// only if it also sets `delay` and `progress_deadline`, as responses do.
     #[prost(bool, tag = "10")]
     pub explicit_monitor: bool,
+    /// Failed requests never fail the rollout. Has no effect in `rollback`, because rollbacks are not judged.
+    #[prost(bool, tag = "11")]
+    pub ignore_traffic: bool,
 }
 /// Runs a given number of replicas on any eligible nodes.
 #[derive(Debug)]
@@ -9183,6 +9251,46 @@ pub struct PlannedInstance {
     #[prost(string, tag = "7")]
     pub reason: ::prost::alloc::string::String,
 }
+/// What the traffic has shown about a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TrafficVerdict {
+    Unspecified = 0,
+    /// One of the versions has had too few requests, or the rollout is exempt.
+    NotJudged = 1,
+    /// The new version does not fail much more often than the previous one.
+    Passed = 2,
+    /// The new version worked at first, and fails now. The cause may be elsewhere, so this only raises an alert.
+    Degraded = 3,
+    /// The new version fails much more often than the previous one.
+    Failed = 4,
+}
+impl TrafficVerdict {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TRAFFIC_VERDICT_UNSPECIFIED",
+            Self::NotJudged => "TRAFFIC_VERDICT_NOT_JUDGED",
+            Self::Passed => "TRAFFIC_VERDICT_PASSED",
+            Self::Degraded => "TRAFFIC_VERDICT_DEGRADED",
+            Self::Failed => "TRAFFIC_VERDICT_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRAFFIC_VERDICT_UNSPECIFIED" => Some(Self::Unspecified),
+            "TRAFFIC_VERDICT_NOT_JUDGED" => Some(Self::NotJudged),
+            "TRAFFIC_VERDICT_PASSED" => Some(Self::Passed),
+            "TRAFFIC_VERDICT_DEGRADED" => Some(Self::Degraded),
+            "TRAFFIC_VERDICT_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
 /// The phase of the rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -9447,7 +9555,7 @@ impl UpdateOrder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum FailureAction {
-    /// Defaults to pause.
+    /// Defaults to pause. With high availability, a failed update is rolled back.
     Unspecified = 0,
     /// No more instances are replaced until a user intervenes.
     Pause = 1,
@@ -26388,6 +26496,9 @@ pub struct SurveyStorageRequest {
     /// Also check whether the nodes can hold replicated volumes.
     #[prost(bool, tag = "3")]
     pub checks_replication: bool,
+    /// Also check whether containers with these needs could start on the nodes.
+    #[prost(message, optional, tag = "4")]
+    pub start_needs: ::core::option::Option<StartNeeds>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -26414,6 +26525,9 @@ pub struct NodeStorage {
     /// The result of SurveyStorageRequest.checks_replication.
     #[prost(message, optional, tag = "4")]
     pub replication: ::core::option::Option<ReplicationSupport>,
+    /// The result of SurveyStorageRequest.start_needs.
+    #[prost(message, optional, tag = "5")]
+    pub unmet_start_needs: ::core::option::Option<UnmetStartNeeds>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -232,6 +232,14 @@ impl ContainerRuntime for DockerRuntime {
         Ok(image::inspect(&self.connection, image).await?.is_some())
     }
 
+    async fn image_platform(&self, image: &str) -> Result<Option<String>, RuntimeError> {
+        Ok(image::inspect(&self.connection, image).await?.map(|found| found.platform()))
+    }
+
+    fn is_port_taken(&self, protocol: skein_common::service::Protocol, port: u16) -> bool {
+        skein_agent_network::is_port_taken(&self.address, protocol, port)
+    }
+
     async fn pull(&self, image: &str) -> Result<(), RuntimeError> {
         let login = self.logins.find(image).await;
         pull::pull(&self.connection, &login, &self.pulls, image).await

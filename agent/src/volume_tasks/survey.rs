@@ -20,8 +20,13 @@ use crate::{mirrors, runtime::VolumeView};
 
 pub(super) async fn survey(
     node: &VolumeTaskContext,
-    v1::SurveyNodeStorage { queries, checks_replication }: v1::SurveyNodeStorage,
+    v1::SurveyNodeStorage { queries, checks_replication, start_needs }: v1::SurveyNodeStorage,
 ) -> Result<v1::VolumeTaskResult, String> {
+    let check = start_needs.map(|needs| super::start_needs::check(&*node.runtime, needs));
+    let unmet_start_needs = OptionFuture::from(check).await.transpose()?;
+    if unmet_start_needs.is_some() && queries.is_empty() && !checks_replication {
+        return Ok(v1::VolumeTaskResult { unmet_start_needs, ..Default::default() });
+    }
     let volumes = list_engine_volumes(node).await?;
     let mut writers = node.runtime.foreign_writers(node.owner()?).await.map_err(|error| error.to_string())?;
     let has_selinux = node.runtime.profile().await.map_err(|error| error.to_string())?.selinux;
@@ -44,7 +49,7 @@ pub(super) async fn survey(
     let support = OptionFuture::from(checks_replication.then(mirrors::support)).await;
     let replication =
         support.map(|Support { problem, free_mib }| v1::ReplicationSupport { problem, free_mib });
-    Ok(v1::VolumeTaskResult { storage, replication, ..Default::default() })
+    Ok(v1::VolumeTaskResult { storage, replication, unmet_start_needs, ..Default::default() })
 }
 
 fn inspect(

@@ -32,7 +32,7 @@ impl ApiClient {
         node_ids: Vec<String>,
         queries: Vec<v1::StorageQuery>,
     ) -> Result<Vec<v1::NodeStorage>, Failure> {
-        let request = v1::SurveyStorageRequest { queries, node_ids, checks_replication: false };
+        let request = v1::SurveyStorageRequest { queries, node_ids, ..Default::default() };
         match call!(self, RetrySafety::Resumable, volumes.survey_storage(request)) {
             Err(Failure::Refused(why)) if why.code == tonic::Code::PermissionDenied => Ok(Vec::new()),
             response => Ok(response?.nodes),

@@ -37,7 +37,7 @@ pub async fn build(
     is_due: impl Fn(&StackService) -> bool,
     dry_run: bool,
 ) -> Result<(), Failure> {
-    let (mut jobs, mut platforms) = (Vec::<BuildJob<'_>>::new(), BTreeSet::new());
+    let (mut jobs, mut nodes) = (Vec::<BuildJob<'_>>::new(), Vec::new());
     for (position, service) in stack.services.iter().enumerate().filter(|(_, service)| is_due(service)) {
         let StackService { build: Some(build), spec, .. } = service else { continue };
         let failed = |reason: &str| format!("cannot build {}: {reason}", spec.name);
@@ -53,9 +53,10 @@ pub async fn build(
             app.terminal.print_line(&format!("{image} would be built, which may update {}", spec.name))?;
             continue;
         }
-        if platforms.is_empty() {
-            platforms = platform::of_nodes(app).await?;
+        if nodes.is_empty() {
+            nodes = app.api.nodes().await?;
         }
+        let platforms = platform::of_eligible(&nodes, &spec.placement.constraints);
         let mut last = 0;
         for (image, build) in builds {
             // Services may build one name in different ways. Each then runs its own result.

@@ -44,7 +44,7 @@ pub(super) fn choose(nodes: &BTreeSet<String>, allowed: &[String]) -> Result<Str
         [only] => Ok(only.clone()),
         _ if nodes.is_empty() => Err("the cluster has no nodes: add one with skein join".to_owned()),
         _ => Err(format!(
-            "the nodes run {}: list one of these under build.platforms, and add a node.platform.arch constraint",
+            "the nodes run {}: choose one with the key platform, or list one under build.platforms",
             Vec::from_iter(nodes.iter().cloned()).join(" and ")
         )),
     }

@@ -12,7 +12,10 @@ use std::{
 };
 
 use skein_common::{NodeId, Revision, Timestamp, VolumeTaskId};
-use skein_master_planner::volume_tasks::{StepResult, Transition, VolumePlanner};
+use skein_master_planner::{
+    start_checks::StartSurvey,
+    volume_tasks::{StepResult, Transition, VolumePlanner},
+};
 use skein_master_state::{
     ClusterState,
     storage::volume_tasks::{TaskStep, VolumeTask},
@@ -31,6 +34,8 @@ pub struct VolumeLoop<H> {
     calls: BTreeMap<VolumeTaskId, AgentCall<H>>,
     /// The monotonic time and the revision at which no schedule was due.
     scheduled: (Duration, Revision),
+    /// What the nodes lack for the services of unresponsive nodes. The driver keeps it current.
+    pub starts: Arc<StartSurvey>,
 }
 
 #[derive(Debug)]
@@ -43,7 +48,7 @@ struct AgentCall<H> {
 
 impl<H> Default for VolumeLoop<H> {
     fn default() -> Self {
-        Self { calls: BTreeMap::new(), scheduled: Default::default() }
+        Self { calls: BTreeMap::new(), scheduled: Default::default(), starts: Arc::default() }
     }
 }
 
@@ -61,6 +66,7 @@ impl<H> VolumeLoop<H> {
             state,
             agents,
             calls: self.calls.keys().copied().collect(),
+            starts: self.starts.clone(),
             now,
         }
     }

@@ -32,6 +32,7 @@ pub mod reboots;
 pub mod scheduler;
 pub mod service_rollback;
 pub mod spec_warnings;
+pub mod start_checks;
 pub mod storage_admission;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -16,7 +16,7 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
-    instance::{Instance, Slot},
+    instance::{Instance, InstancePhase, Slot},
     node::{Liveness, Node},
 };
 use skein_master_state::{
@@ -32,11 +32,16 @@ use crate::{
     disruption::{LostWriter, waiting_replacement},
     node_loss::lost_replicas,
     orchestrator::dry_run::DryRun,
+    start_checks::StartSurvey,
     volume_backups::protection::{BackupGap, backup_copies, protection_on, replica_named},
     volume_tasks::sharers,
 };
 
 type ReplicaKey = (ServiceId, Slot);
+
+/// A rejected replica tries one more node after each backoff. After this many, the planner forgets the first rejections,
+/// and returns to those nodes.
+const MAX_BACKOFFS: usize = 6;
 
 /// What happens to a running replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +88,8 @@ pub enum WaitCause {
     SharedStorage,
     /// No other node stores its pushed image.
     Image,
+    /// The nodes on which it may run would reject it. This is the reason of one of them.
+    CannotStart(String),
     /// The scheduler's explanation.
     NoNode(String),
 }
@@ -127,6 +134,13 @@ impl<'a> LossForecaster<'a> {
         let instances = state.services_of_stack(stack).flat_map(|one| state.instances_of(one.id));
         let failing = instances.filter(|one| RunState::of(state, one) == RunState::Failing).map(|one| one.id);
         Self { settled, failing: failing.collect(), stack, voters }
+    }
+
+    /// Lets the nodes reject the replicas whose needs they do not meet.
+    #[must_use]
+    pub fn with_starts(mut self, starts: StartSurvey) -> Self {
+        self.settled.starts = Some(Arc::new(starts));
+        self
     }
 
     /// The nodes that are not down: first those with replicas or data of the stack, and then by name.
@@ -211,16 +225,32 @@ impl<'a> LossForecaster<'a> {
         for after in delays.collect::<BTreeSet<_>>() {
             run.pass_time(lost_at + after);
             run.settle();
-            let restores = restores(&run, node.id);
+            let (restores, mut retried) = (restores(&run, node.id), None);
             for before in self.running() {
                 let key = (before.service, before.slot);
                 // The first restart counts, whereas a later one of another replica may still preempt one that stays.
                 if !matches!(fates.get(&key), Some(ReplicaFate::Restarts { .. })) {
-                    fates.insert(key, self.fate(&run, before, restores.get(&key), after));
+                    let mut fate = self.fate(&run, before, restores.get(&key), after);
+                    if let (ReplicaFate::Waits(_), Some(cause)) = (&fate, self.rejection(&run, key)) {
+                        let retried = retried.get_or_insert_with(|| after_backoffs(&run));
+                        fate = match self.fate(retried, before, None, after) {
+                            ReplicaFate::Waits(_) => ReplicaFate::Waits(WaitCause::CannotStart(cause)),
+                            restart => restart,
+                        };
+                    }
+                    fates.insert(key, fate);
                 }
             }
         }
         fates
+    }
+
+    /// Why a node has rejected the replica since the loss.
+    fn rejection(&self, run: &DryRun, (service, slot): ReplicaKey) -> Option<String> {
+        let mut new =
+            run.state.instances_in(service, slot).filter(|one| self.settled.state.instance(one.id).is_none());
+        let rejected = new.find(|one| one.observed.progress.phase == InstancePhase::Rejected)?;
+        Some(rejected.observed.message.clone())
     }
 
     fn fate(
@@ -281,10 +311,22 @@ impl<'a> LossForecaster<'a> {
     }
 }
 
+fn after_backoffs(run: &DryRun) -> DryRun {
+    let mut run = run.clone();
+    for _ in 0..MAX_BACKOFFS {
+        let next = run.state.pending().map(|one| one.not_before).filter(|at| *at > run.now()).max();
+        let Some(next) = next else { break };
+        run.pass_time(next);
+        run.settle();
+    }
+    run
+}
+
 /// The replicas that the masters restore by now, with those that share their volumes, and those that they refuse to.
 fn restores(run: &DryRun, lost: NodeId) -> BTreeMap<ReplicaKey, Result<(), String>> {
     let (state, mut found) = (&run.state, BTreeMap::new());
-    for replica in lost_replicas(state, run.now()).into_iter().filter(|one| one.origin == lost) {
+    let starts = run.starts.clone().unwrap_or_default();
+    for replica in lost_replicas(state, &starts, run.now()).into_iter().filter(|one| one.origin == lost) {
         let (service, slot) = (replica.service, replica.slot);
         let last = state.volumes().backups_of(service, slot).last;
         let target = replica.target.and_then(|target| match last.map(|at| backup_copies(state, lost, at)) {

@@ -20,7 +20,10 @@ use skein_master_state::{
     storage::volume_backups::{ReplicaBackups, StopCause},
 };
 
-use crate::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
+use crate::{
+    scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
+    start_checks::StartSurvey,
+};
 
 /// A replica whose node has been lost for longer than the configured delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +49,7 @@ struct RestoreCandidate<'a> {
 /// Returns the replicas that move to another node now, and the replicas whose users must be notified of why they
 /// cannot.
 #[must_use]
-pub fn lost_replicas(state: &ClusterState, now: Timestamp) -> Vec<LostReplica> {
+pub fn lost_replicas(state: &ClusterState, starts: &StartSurvey, now: Timestamp) -> Vec<LostReplica> {
     let waiting: Vec<_> =
         state.pending().filter_map(|instance| restore_candidate(state, instance, now)).collect();
     if waiting.is_empty() {
@@ -58,7 +61,7 @@ pub fn lost_replicas(state: &ClusterState, now: Timestamp) -> Vec<LostReplica> {
         slot: waiting.instance.slot,
         origin: waiting.origin.id,
         since: waiting.origin.liveness_at,
-        target: target(state, &mut scheduler, waiting),
+        target: target(state, starts, &mut scheduler, waiting),
     });
     decided.collect()
 }
@@ -116,6 +119,7 @@ pub(crate) fn reserve_for_stopped<'a>(
 
 fn target<'a>(
     state: &ClusterState,
+    starts: &StartSurvey,
     scheduler: &mut Scheduler<'a>,
     waiting: &RestoreCandidate<'a>,
 ) -> Result<NodeId, String> {
@@ -124,15 +128,20 @@ fn target<'a>(
     if !policy.allows_restore_from(origin.liveness_at, last) {
         return Err(format!("the latest backup ({last}) is older than x-skein.backup.on_node_loss allows"));
     }
-    place(state, scheduler, service, instance.slot, None)
+    place(state, starts, scheduler, service, instance.slot, None)
 }
 
 /// Chooses a node for a replica that a user restores away from its current one.
 ///
 /// # Errors
 /// Why no node is suitable.
-pub fn other_node(state: &ClusterState, service: &Service, slot: Slot) -> Result<NodeId, String> {
-    let place_on = |only| place(state, &mut after_restores(state), service, slot, only);
+pub fn other_node(
+    state: &ClusterState,
+    starts: &StartSurvey,
+    service: &Service,
+    slot: Slot,
+) -> Result<NodeId, String> {
+    let place_on = |only| place(state, starts, &mut after_restores(state), service, slot, only);
     awaiting_node(state, service, slot)
         .or_else(|| successors(state, service, slot).into_iter().find_map(|node| place_on(Some(node)).ok()))
         .map_or_else(|| place_on(None), Ok)
@@ -175,6 +184,7 @@ pub(crate) fn awaiting_node(state: &ClusterState, service: &Service, slot: Slot)
 
 fn place<'a>(
     state: &ClusterState,
+    starts: &StartSurvey,
     scheduler: &mut Scheduler<'a>,
     service: &'a Service,
     slot: Slot,
@@ -191,6 +201,14 @@ fn place<'a>(
     let slots = state.volumes().known_slots(service.id).into_iter().filter(collides);
     former_copies.extend(slots.filter_map(|other| state.volumes().content_node(service.id, other)));
     former_copies.extend(state.nodes().map(|node| node.id).filter(|id| only.is_some_and(|only| only != *id)));
+    let mut obstacle = None;
+    for node in state.nodes().filter(|node| node.takes_instances() && node.suits(&service.spec)) {
+        if let Err(reason) = starts.check_restore(state, service, node.id)
+            && former_copies.insert(node.id)
+        {
+            obstacle = Some(reason);
+        }
+    }
     let item = PlacementItem { former_copies, ..PlacementItem::new(InstanceId::from_random(1)) };
     match scheduler
         .place(&PlacementGroup { service: service.id, items: vec![item], spec: &service.spec })
@@ -203,7 +221,8 @@ fn place<'a>(
             service.spec.name
         )),
         Some(PlacementDecision::Unplaced { explanation }) => {
-            Err(format!("the instance does not fit on any other node: {explanation}"))
+            Err(obstacle
+                .unwrap_or_else(|| format!("the instance does not fit on any other node: {explanation}")))
         }
         None => Err("the instance does not fit on any other node".to_owned()),
     }
@@ -227,6 +246,7 @@ mod tests {
     use super::*;
     use crate::{
         data_placement::tests::on,
+        start_checks::tests::{lacking, other_nodes, reading_certificates},
         testing::{Cluster, GIB, Planning as _, replicated, reserving},
     };
 
@@ -269,7 +289,7 @@ mod tests {
 
     fn targets(cluster: &Cluster) -> Vec<Result<String, String>> {
         let name = |lost: LostReplica| lost.target.map(|node| cluster.state.node_name(node));
-        lost_replicas(&cluster.state, cluster.now).into_iter().map(name).collect()
+        lost_replicas(&cluster.state, &StartSurvey::default(), cluster.now).into_iter().map(name).collect()
     }
 
     fn why_it_waits(cluster: &Cluster) -> String {
@@ -316,6 +336,25 @@ mod tests {
         cluster.settle();
         let reason = why_it_waits(&cluster);
         assert!(reason.ends_with("is older than x-skein.backup.on_node_loss allows"), "{reason}");
+    }
+
+    #[test]
+    fn a_restore_avoids_the_nodes_that_lack_a_host_path() {
+        let mut cluster = Cluster::new(3);
+        let mut spec =
+            reading_certificates(db(Some(NodeLossRestore { after: Duration::ZERO, max_age: None })));
+        spec.mode = replicated("db", 1).mode;
+        let service = cluster.create(spec);
+        cluster.settle();
+        cluster.accept(change(service, VolumeChange::BackedUp { at: cluster.now }));
+        let origin = cluster.live(service)[0].node.expect("it runs");
+        cluster.judge(origin, Liveness::Down);
+        cluster.settle();
+        let (state, others) = (&cluster.state, other_nodes(&cluster.state, origin));
+        let target =
+            |without: &[NodeId]| lost_replicas(state, &lacking(state, without), cluster.now).remove(0).target;
+        assert_eq!([target(&others[..1]), target(&others[1..])], [Ok(others[1]), Ok(others[0])]);
+        assert!(target(&others).unwrap_err().contains("lacks /srv/certs"));
     }
 
     #[test]

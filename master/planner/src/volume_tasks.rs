@@ -47,6 +47,7 @@ pub use self::{
     operations::OperationKey,
     restore::{sharers, target_volumes},
 };
+use crate::start_checks::StartSurvey;
 
 /// How often a step is sent to an agent whose connection is lost each time.
 const ATTEMPTS: u32 = 3;
@@ -68,6 +69,8 @@ pub struct VolumePlanner {
     pub agents: BTreeSet<NodeId>,
     /// The tasks for which this leader is waiting on an agent.
     pub calls: BTreeSet<VolumeTaskId>,
+    /// What the nodes lack for the services whose data may move now.
+    pub starts: Arc<StartSurvey>,
     pub now: Timestamp,
 }
 

@@ -84,7 +84,8 @@ impl LeaderVolumes {
             Box::pin(self.remove_retired_masters()),
         );
         let first_writes = Box::pin(self.save_first_writes());
-        stop.run_until_cancelled(futures_util::future::join3(driving, upkeep, first_writes)).await;
+        let targets = Box::pin(self.watch_restore_targets());
+        stop.run_until_cancelled(futures_util::future::join4(driving, upkeep, first_writes, targets)).await;
     }
 
     /// The current input for decisions.

@@ -31,7 +31,7 @@ impl LeaderVolumes {
 
     async fn save_written(self: &Arc<Self>, node: NodeId, queries: Vec<v1::StorageQuery>) {
         let request =
-            v1::SurveyStorageRequest { queries, node_ids: vec![node.to_string()], checks_replication: false };
+            v1::SurveyStorageRequest { queries, node_ids: vec![node.to_string()], ..Default::default() };
         let found = self.survey(request).await.nodes.into_iter().flat_map(|node| node.found);
         let written: Vec<_> = found.filter(|one| one.has_data).collect();
         for v1::FoundStorage { source, .. } in written {

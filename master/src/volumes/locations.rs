@@ -64,13 +64,14 @@ impl LeaderVolumes {
         let task = &Task::Survey(v1::SurveyNodeStorage {
             queries: request.queries,
             checks_replication: request.checks_replication,
+            start_needs: request.start_needs,
         });
         let query = |node_id: String| async move {
             let node = node_id.parse().ok()?;
             self.reach(&[node]).await.ok()?;
-            let v1::VolumeTaskResult { storage: found, replication, .. } =
+            let v1::VolumeTaskResult { storage: found, replication, unmet_start_needs, .. } =
                 self.query(node, task.clone()).await.ok()?;
-            Some(v1::NodeStorage { node_id, found, replication, ..Default::default() })
+            Some(v1::NodeStorage { node_id, found, replication, unmet_start_needs, ..Default::default() })
         };
         let queries = stream::iter(request.node_ids).map(|id| timeout(SURVEY_TIMEOUT, query(id)));
         let responses: Vec<_> = queries.buffer_unordered(CONCURRENT_SURVEYS).collect().await;
@@ -90,7 +91,7 @@ impl LeaderVolumes {
             .survey(v1::SurveyStorageRequest {
                 queries,
                 node_ids: vec![node.to_string()],
-                checks_replication: false,
+                ..Default::default()
             })
             .await;
         let node = state.node_name(node);

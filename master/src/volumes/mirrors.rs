@@ -96,7 +96,7 @@ pub async fn arbitrate(
 /// The request whose response [`support`] reads.
 pub fn support_request(nodes: impl IntoIterator<Item = NodeId>) -> v1::SurveyStorageRequest {
     let node_ids = nodes.into_iter().map(|node| node.to_string()).collect();
-    v1::SurveyStorageRequest { queries: Vec::new(), node_ids, checks_replication: true }
+    v1::SurveyStorageRequest { node_ids, checks_replication: true, ..Default::default() }
 }
 
 pub fn support(nodes: Vec<v1::NodeStorage>) -> SupportSurvey {
@@ -135,8 +135,9 @@ impl LeaderVolumes {
     async fn replace_standby(&self, mirror: &Mirror) -> Result<(), String> {
         let state = &*self.store.snapshot();
         let others = state.nodes().filter(|node| node.takes_instances() && !mirror.is_member(node.id));
-        let survey = &support(self.survey(support_request(others.map(|node| node.id))).await.nodes);
+        let survey = &mut support(self.survey(support_request(others.map(|node| node.id))).await.nodes);
         let users = &Vec::from_iter(state.volumes().users_of(mirror));
+        self.survey_starts(state, users).await.exclude_from(survey, state, users);
         let requirements = Requirements { state, survey, users, size_mib: mirror.definition.size_mib };
         let node = requirements.choose(&[mirror.record.primary, mirror.record.standby])?;
         let command = MirrorCommand::ReplaceStandby { epoch: mirror.record.epoch, node };
@@ -158,10 +159,10 @@ impl LeaderVolumes {
                 one.owner.is_none() && !due.contains_key(&(*node, one.id, one.generation))
             });
             let pulls = pulls.map(|(node, service)| async move {
-                let pulled = self.holders.images.pull_with_retries(node, &service.spec.container).await;
+                let pulled = self.prepare_start(&[service], node).await;
                 if let Err(error) = &pulled {
                     let (service, error) = (&service.spec.name, error as &dyn Error);
-                    tracing::warn!(service, error, "the standby of a replicated volume cannot pull an image");
+                    tracing::warn!(service, error, "the standby of a replicated volume is not prepared");
                 }
                 let pause = if pulled.is_ok() { PULL_INTERVAL } else { 2 * SEARCH_INTERVAL };
                 ((node, service.id, service.generation), Instant::now() + pause)

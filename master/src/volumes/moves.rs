@@ -35,7 +35,7 @@ impl LeaderVolumes {
         let parked = self.moves.lock().remove(&task.id);
         if task.step == TaskStep::Copying {
             drop(parked);
-            self.pull_images(task, work).await?;
+            self.prepare_destination(task, work).await?;
         } else if let Some(mut streams) = parked {
             streams.source.send(v1::ServeVolumeTaskResponse { stopped: true, ..Default::default() }).await;
             let (detector, node) = (StallDetector::default(), streams.destination.node.clone());
@@ -62,24 +62,16 @@ impl LeaderVolumes {
         Ok(caught_up)
     }
 
-    /// Otherwise the outage would include the pulls, and a missing image would prolong it indefinitely.
-    async fn pull_images(&self, task: &VolumeTask, work: &MoveWork) -> Result<(), VolumeError> {
+    /// Otherwise the outage would include the pulls, and something that the node lacks would prolong it indefinitely.
+    async fn prepare_destination(&self, task: &VolumeTask, work: &MoveWork) -> Result<(), VolumeError> {
         let planner = self.planner();
         let mut wanted: Vec<_> =
             work.replicas.iter().filter(|one| planner.is_wanted(**one)).map(|(id, _)| *id).collect();
         wanted.dedup();
+        let services: Vec<_> =
+            wanted.into_iter().filter_map(|id| planner.state.service(id)).map(AsRef::as_ref).collect();
         self.reach(&[task.node]).await?;
-        for service in wanted.into_iter().filter_map(|id| planner.state.service(id)) {
-            self.holders.images.pull_with_retries(task.node, &service.spec.container).await.map_err(
-                |error| {
-                    VolumeError::Rejected(format!(
-                        "{} could not start on the new node: {error}",
-                        service.spec.name
-                    ))
-                },
-            )?;
-        }
-        Ok(())
+        self.prepare_start(&services, task.node).await
     }
 
     /// In a conversion, this end uses the mirror's directories only if the volumes are in the phase `on_mirror`.

@@ -39,9 +39,15 @@ pub(super) struct ImageInspect {
     pub provenance: ImageProvenance,
     repo_tags: Option<Vec<String>>,
     config: Option<ImageConfig>,
+    os: Option<String>,
+    architecture: Option<String>,
 }
 
 impl ImageInspect {
+    pub fn platform(&self) -> String {
+        [&self.os, &self.architecture].map(|part| part.as_deref().unwrap_or_default()).join("/")
+    }
+
     /// If the engine does not know, a registry host in the name decides.
     pub fn origin(&self, name: &str) -> ImageOrigin {
         let is_published = self.provenance.is_published(name).unwrap_or_else(|| registry(name) != HUB);

@@ -13,6 +13,7 @@ use skein_master_state::{
 use super::*;
 use crate::{
     data_placement::tests::{cluster_at, node_of, on, project},
+    start_checks::tests::{lacking, other_nodes, reading_certificates},
     testing::{Cluster, GIB, Planning as _, global, reserving},
 };
 
@@ -68,6 +69,31 @@ fn a_cache_that_has_written_to_its_image_volume_is_told_apart_from_a_database() 
     assert_eq!(
         own_fate(&mut cluster, ids[0]),
         ReplicaFate::Waits(WaitCause::AnonymousVolume("/data".to_owned()))
+    );
+}
+
+#[test]
+fn a_replica_restarts_only_if_another_node_has_its_host_path() {
+    let (mut cluster, _) = deployed([]);
+    let mut spec = project("web", &[]);
+    spec.container.options = None;
+    let web = cluster.create(reading_certificates(spec));
+    let own = node_of(&mut cluster, web).unwrap();
+    cluster.add_node(skein_master_state::testing::node("n4"));
+    let (state, others) = (&cluster.state, other_nodes(&cluster.state, own));
+    let fate = |without: &[NodeId]| {
+        let forecaster =
+            LossForecaster::new(state, "shop", &[], cluster.now).with_starts(lacking(state, without));
+        forecaster.forecast(state.node(own).unwrap()).replicas[&(web, FIRST)].clone()
+    };
+    for able in &others {
+        let without: Vec<_> = others.iter().copied().filter(|id| id != able).collect();
+        assert!(matches!(fate(&without), ReplicaFate::Restarts { .. }), "{:?}", fate(&without));
+    }
+    let waits = fate(&others);
+    assert!(
+        matches!(&waits, ReplicaFate::Waits(WaitCause::CannotStart(why)) if why.ends_with("lacks /srv/certs")),
+        "{waits:?}"
     );
 }
 

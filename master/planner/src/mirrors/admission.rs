@@ -203,6 +203,12 @@ impl<'a> MirrorChange<'a> {
         active.filter(|one| one.spec.named_volumes().any(|mount| is_mounted(&mount.source))).collect()
     }
 
+    /// The state after the command, and the services that must be able to start on the nodes of a new mirror.
+    #[must_use]
+    pub fn first_users(&self) -> (&'a ClusterState, Vec<&'a Service>) {
+        (self.state, if self.known.is_none() { self.users() } else { Vec::new() })
+    }
+
     /// The nodes whose support [`Self::command`] needs.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeId> {

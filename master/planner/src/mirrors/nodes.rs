@@ -66,16 +66,21 @@ impl Requirements<'_> {
         }
     }
 
+    /// For a standby, `excluded` starts with the primary.
+    ///
     /// # Errors
     /// What each of the other nodes lacks.
     pub fn choose(self, excluded: &[NodeId]) -> Result<NodeId, String> {
         let state = self.state;
         let mut nodes = Vec::from_iter(state.nodes().filter(|node| !excluded.contains(&node.id)));
+        let primary = excluded.first().and_then(|id| state.node(*id));
         nodes.sort_by_cached_key(|node| {
+            // Nothing shows that a registry has the images for another architecture.
+            let differs = primary.is_some_and(|one| one.description.platform != node.description.platform);
             let copies = state.volumes().mirrors().filter(|one| one.is_member(node.id)).count();
             let free = node.allocatable().saturating_sub(state.reserved(node.id)).memory_bytes;
             // A copy keeps a pool from deleting its machine.
-            (state.pool_record(node.id).is_some(), copies, Reverse(free))
+            (differs, state.pool_record(node.id).is_some(), copies, Reverse(free))
         });
         let mut problems = Vec::new();
         for node in nodes {

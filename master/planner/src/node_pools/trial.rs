@@ -71,16 +71,17 @@ impl PlacementTrial {
         labels.insert(POOL_LABEL.to_owned(), pool.spec.name.clone());
         let or =
             |text: &str, default: &str| if text.is_empty() { default.to_owned() } else { text.to_owned() };
+        // Otherwise, a cluster of Arm machines would not grow for its own images.
+        let all: Vec<_> = self.dry_run.state.nodes().map(|node| &node.description.platform.arch).collect();
+        let common = all.first().filter(|first| all.iter().all(|other| other == *first));
+        let arch = or(&template.platform.arch, &or(common.map_or("", |one| one.as_str()), "amd64"));
         let description = NodeDescription {
             address: name.clone(),
             name,
             labels,
             capacity: template.capacity,
             reserved: template.reserved,
-            platform: Platform {
-                os: or(&template.platform.os, "linux"),
-                arch: or(&template.platform.arch, "amd64"),
-            },
+            platform: Platform { os: or(&template.platform.os, "linux"), arch },
             agent_version: String::new(),
             runtime_version: String::new(),
             generic: template.generic.clone(),

@@ -1,10 +1,10 @@
 //! Runs the planner on a copy of the state, with simulated agents that execute every assignment immediately.
 //!
-//! Invariant: the real planner makes all decisions. Agent failures, such as a failed image pull, are not predicted.
+//! Invariant: the real planner makes all decisions. An agent rejects only what [`DryRun::starts`] shows it to lack.
 
 pub mod changes;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{
     InstanceId, Revision, ServiceId, Timestamp,
@@ -19,7 +19,7 @@ use skein_master_state::{
 };
 
 use super::{PlanDraft, PlanScope, PlannerOutput, rebalance};
-use crate::scheduler::RebalanceMove;
+use crate::{scheduler::RebalanceMove, start_checks::StartSurvey};
 
 /// Maximum number of planner passes in a dry run.
 const MAX_PASSES: usize = 10_000;
@@ -30,6 +30,8 @@ const RESTORE_PASSES: usize = 10;
 #[derive(Debug, Clone)]
 pub struct DryRun {
     pub state: ClusterState,
+    /// If it is unset, every container starts.
+    pub starts: Option<Arc<StartSurvey>>,
     now: Timestamp,
     next_id: u64,
 }
@@ -37,7 +39,7 @@ pub struct DryRun {
 impl DryRun {
     #[must_use]
     pub fn new(state: &ClusterState, now: Timestamp) -> Self {
-        Self { state: state.clone(), now: now.max(state.time()), next_id: 0 }
+        Self { state: state.clone(), starts: None, now: now.max(state.time()), next_id: 0 }
     }
 
     /// Applies a user's command.
@@ -113,7 +115,19 @@ impl DryRun {
                 })
             }
             DesiredState::Run if phase == InstancePhase::Ready => return None,
-            DesiredState::Run if phase < InstancePhase::Ready => observed(attempt, InstancePhase::Ready),
+            DesiredState::Run if phase < InstancePhase::Ready => {
+                let asked = self.starts.as_ref().zip(self.state.spec_of(instance));
+                match asked.and_then(|(starts, spec)| starts.obstacle(&self.state, spec, node)) {
+                    Some(message) => {
+                        let rejected = AttemptProgress { attempt, phase: InstancePhase::Rejected };
+                        ReportedStatus::Observed(ObservedState {
+                            message,
+                            ..ObservedState::of(rejected, self.now)
+                        })
+                    }
+                    None => observed(attempt, InstancePhase::Ready),
+                }
+            }
             DesiredState::Run => observed(attempt.saturating_add(1), InstancePhase::Ready),
         };
         Some(AgentInstanceReport { node, instance: instance.id, news })

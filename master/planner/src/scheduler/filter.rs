@@ -40,6 +40,8 @@ pub(super) enum FilterReason {
     Constraint(String),
     Exclusive(String),
     MissingDevice(String),
+    /// The image is built for this platform, which the node does not run.
+    Platform(String),
     /// Its local volumes are on the node with this name.
     AwayFromData(String),
     /// The node has a stale copy of its local volumes.
@@ -61,6 +63,7 @@ pub(super) fn static_filters(room: &NodeCapacity<'_>, need: &NodeRequirements<'_
         .or_else(|| exclusive(room, need))
         .or_else(|| constraints(room, need))
         .or_else(|| devices(room, need))
+        .or_else(|| platform(room, need))
         .or_else(|| (need.routed && !room.routes).then_some(FilterReason::NoNetwork))
 }
 
@@ -123,6 +126,11 @@ fn devices(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<Filte
     Some(FilterReason::MissingDevice((*missing).to_owned()))
 }
 
+fn platform(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
+    let is_foreign = !room.node.description.platform.runs(need.platform);
+    is_foreign.then(|| FilterReason::Platform(need.platform.to_owned()))
+}
+
 fn resources(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
     room.free().lacking(need.reservation).map(FilterReason::Insufficient)
 }
@@ -178,6 +186,7 @@ impl fmt::Display for FilterReason {
             Self::Constraint(text) => write!(f, "not {text}"),
             Self::Exclusive(value) => write!(f, "exclusive to {value}"),
             Self::MissingDevice(path) => write!(f, "without {path} (deploy again if it has been added)"),
+            Self::Platform(image) => write!(f, "unable to run its image, which is built for {image}"),
             Self::AwayFromData(holder) => write!(f, "without its local volumes, which are on {holder}"),
             Self::FormerCopy => f.write_str("with a stale copy of its volumes"),
             Self::OtherSlot => f.write_str("with its own instance"),

@@ -16,6 +16,8 @@ pub(super) struct NodeRequirements<'a> {
     pub(super) constraints: &'a [Constraint],
     /// Set only if the group has a choice of nodes; see `Scheduler::required_devices`.
     pub(super) devices: Vec<&'a str>,
+    /// The platform of the image; empty = unknown.
+    pub(super) platform: &'a str,
     pub(super) ports: &'a [PortSpec],
     pub(super) policy: &'a PlacementPolicy,
     pub(super) asks: Vec<DeviceDemand>,
@@ -31,6 +33,7 @@ impl<'a> NodeRequirements<'a> {
             reservation: spec.resources.reservation,
             constraints: &spec.placement.constraints,
             devices: Vec::new(),
+            platform: "",
             ports: &spec.ports,
             routed: spec.networking.routed,
             policy: &spec.placement,
@@ -43,6 +46,8 @@ impl<'a> NodeRequirements<'a> {
     /// Equal for requirements that pass the static filters on the same nodes.
     pub(super) fn static_filter_key(&self) -> String {
         let mut key = String::from(if self.routed { "routed\n" } else { "" });
+        key.push_str(self.platform);
+        key.push('\n');
         for constraint in self.constraints {
             key.push_str(&constraint.to_string());
             key.push('\n');

@@ -15,6 +15,7 @@ use super::{
     node_requirements::NodeRequirements,
     topology::{ServiceLocations, TopologyRules},
 };
+use crate::start_checks::pushed_platform;
 
 pub(super) struct GroupContext<'a> {
     pub(super) service: ServiceId,
@@ -95,6 +96,7 @@ impl<'a> Scheduler<'a> {
         let devices = self.required_devices(group);
         let need = NodeRequirements {
             devices,
+            platform: pushed_platform(self.state, group.spec),
             ..NodeRequirements::of(group.spec, self.strategy, &mut self.fleet.names)
         };
         let presence = ServiceLocations { state: self.state, placed: &self.placed };

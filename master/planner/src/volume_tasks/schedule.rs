@@ -83,7 +83,7 @@ impl VolumePlanner {
     }
 
     fn fail_over(&self, id: VolumeTaskId) -> Option<Transition> {
-        lost_replicas(&self.state, self.now).into_iter().find_map(|lost| {
+        lost_replicas(&self.state, &self.starts, self.now).into_iter().find_map(|lost| {
             let (service, slot) = (lost.service, lost.slot);
             self.check_not_restoring(&[(service, slot)], None).ok()?;
             let volumes = self.state.volumes().volume_names(self.state.service(service)?, slot);

@@ -159,6 +159,7 @@ impl Simulation {
             tasks: self.tasks().clone(),
             agents: self.machines.iter().filter(|(_, one)| one.is_connected()).map(|(id, _)| *id).collect(),
             calls: self.calls.keys().copied().collect(),
+            starts: Arc::default(),
             now: self.cluster.now,
         }
     }

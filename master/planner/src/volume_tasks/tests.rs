@@ -76,7 +76,7 @@ impl Leader {
         let (state, tasks) = (Arc::new(self.0.state.clone()), self.0.state.volume_tasks().clone());
         let (agents, calls) =
             (state.nodes().map(|node| node.id).collect(), tasks.all().map(|task| task.id).collect());
-        VolumePlanner { state, tasks, agents, calls, now: self.0.now }
+        VolumePlanner { state, tasks, agents, calls, starts: Arc::default(), now: self.0.now }
     }
 
     /// Returns the tasks that are active once everything waits for an agent.

@@ -9,10 +9,16 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use skein_common::{access::Caller, node::Liveness};
 use skein_master_consensus::store::Role;
-use skein_master_planner::storage_admission::{
-    HomeQuery, StorageAdmission, StorageIntent, StorageReport, StorageSurvey, StorageUse, affected_services,
+use skein_master_planner::{
+    start_checks::StartSurvey,
+    storage_admission::{
+        HomeQuery, StorageAdmission, StorageIntent, StorageReport, StorageSurvey, StorageUse,
+        affected_services,
+    },
 };
-use skein_master_state::{Command, CommandKind, Rejection, command::Precondition};
+use skein_master_state::{
+    ClusterState, Command, CommandKind, Rejection, command::Precondition, state::Service,
+};
 use skein_proto::v1::{self, volume_service_server::VolumeService as _};
 use tonic::Request;
 
@@ -21,7 +27,7 @@ use crate::{
     current_call::{self, CallContext, run_in_call_context},
     grpc::Api,
     status::{CallError, VolumeError},
-    volumes::mirrors,
+    volumes::{mirrors, start_checks},
 };
 
 impl Api {
@@ -61,13 +67,29 @@ impl Api {
         for change in changes {
             let voters =
                 self.store.status().members.iter().filter(|member| member.role == Role::Voter).count();
-            let survey = mirrors::support(self.survey_nodes(mirrors::support_request(change.nodes())).await?);
+            let mut survey =
+                mirrors::support(self.survey_nodes(mirrors::support_request(change.nodes())).await?);
+            let (state, users) = change.first_users();
+            self.survey_starts(state, &users).await?.exclude_from(&mut survey, state, &users);
             findings.push(change.command(&survey, voters, rand::random()).map_err(conflict)?);
         }
         for kind in findings.into_iter().filter(|_| !write.validate_only) {
             self.store.propose(Command::by(actor(&current_call::caller()), kind)).await?.outcome?;
         }
         Ok(admitted.warnings)
+    }
+
+    /// Asks all ready nodes whether they could start the services. Any master can call this.
+    pub(in crate::grpc) async fn survey_starts(
+        &self,
+        state: &ClusterState,
+        services: &[&Service],
+    ) -> Result<StartSurvey, CallError> {
+        let request = start_checks::request(state, services, None);
+        if request.node_ids.is_empty() {
+            return Ok(StartSurvey::default());
+        }
+        Ok(start_checks::read(state, self.survey_nodes(request).await?))
     }
 
     /// The master makes this call on its own behalf, because a deployer may not read everything on a node.
@@ -95,9 +117,8 @@ impl Api {
             admission.devices().into_iter().map(|source| v1::StorageQuery { source, ..Default::default() }),
         );
         let mut survey = StorageSurvey::new();
-        for node in self
-            .survey_nodes(v1::SurveyStorageRequest { queries, node_ids, checks_replication: false })
-            .await?
+        for node in
+            self.survey_nodes(v1::SurveyStorageRequest { queries, node_ids, ..Default::default() }).await?
         {
             let Ok(id) = node.node_id.parse() else { continue };
             let reports = survey.entry(id).or_default();

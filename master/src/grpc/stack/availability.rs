@@ -52,9 +52,12 @@ impl Api {
         let voters = self.store.status().members.into_iter().filter(|member| member.role == Role::Voter);
         let voters: Vec<_> = voters.map(|member| member.host().to_owned()).collect();
         let hosts = route_hosts::on_single_nodes(&state, Some(&stack)).await;
+        let services: Vec<_> = state.services_of_stack(&stack).map(AsRef::as_ref).collect();
+        // A stale read also works without a leader, which alone can ask the nodes.
+        let starts = self.survey_starts(&state, &services).await.unwrap_or_default();
         let explain = move || {
             let now = text::now().max(state.time());
-            let forecaster = LossForecaster::new(&state, &stack, &voters, now);
+            let forecaster = LossForecaster::new(&state, &stack, &voters, now).with_starts(starts);
             let mut nodes = forecaster.nodes();
             nodes.retain(|node| only.as_ref().is_none_or(|only| only.id == node.id));
             let omitted = nodes.len().saturating_sub(MAX_NODES);
@@ -254,6 +257,10 @@ fn describe_wait(state: &ClusterState, cause: &WaitCause, node: &str) -> (String
         WaitCause::Image => (
             format!("only {node} stores its image"),
             "add a node that no pool deletes, or use a registry".to_owned(),
+        ),
+        WaitCause::CannotStart(why) => (
+            text::with_reason("no other node can start it", why),
+            "provide the same paths, devices, ports and images on the other nodes".to_owned(),
         ),
         WaitCause::NoNode(why) => (
             text::with_reason("no other node can run it", why),

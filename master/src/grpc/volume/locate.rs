@@ -79,7 +79,7 @@ impl<'a> ProjectSurvey<'a> {
                 .map(|source| v1::StorageQuery { source: source.clone(), ..Default::default() })
                 .collect(),
             node_ids: nodes.iter().map(ToString::to_string).collect(),
-            checks_replication: false,
+            ..Default::default()
         }
     }
 

@@ -11,7 +11,10 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use skein_common::OperationId;
 use skein_master_consensus::raft::fnv1a;
-use skein_master_planner::volume_tasks::{OperationKey, VolumePlanner};
+use skein_master_planner::{
+    start_checks::services_on,
+    volume_tasks::{OperationKey, VolumePlanner},
+};
 use skein_master_state::{
     ClusterState, CommandKind, FeatureLevel, Rejection,
     storage::{
@@ -170,6 +173,16 @@ async fn start(
     if let Some(known) = existing(&planner) {
         return Ok(known.clone());
     }
+    // The first plan shows whose services leave their node.
+    let draft = plan(&planner).map_err(VolumeError::Rejected)?;
+    let sources = draft.steps.iter().filter_map(|step| match &step.work {
+        StepWork::Move(work) => Some(work.from),
+        StepWork::Drain(drain) => Some(drain.node),
+        _ => None,
+    });
+    let services: Vec<_> = sources.flat_map(|node| services_on(&planner.state, node)).collect();
+    let starts = Arc::new(volumes.survey_starts(&planner.state, &services).await);
+    let plan = |planner: &VolumePlanner| plan(&VolumePlanner { starts: starts.clone(), ..planner.clone() });
     let mut operation = plan(&planner).map_err(VolumeError::Rejected)?;
     for step in &operation.steps {
         if let (StepWork::Move(work), Some(to)) = (&step.work, step.node) {

@@ -54,7 +54,7 @@ pub(super) async fn restore(
         return Err(AuthorizationDenied::Role { caller: user.name.clone(), role: Role::Operator }.into());
     }
     authorize_replicas(state, replaced)?;
-    let node = target_node(state, &request, replica.as_ref())?;
+    let node = target_node(leader, state, &request, replica.as_ref()).await?;
     replaced.map(|replica| check_node(replica, &node)).transpose()?;
     leader.volumes.reach(&[node.id]).await?;
     let (wire, backup) = select(leader, state, &request, replica.as_ref(), node.id).await?;
@@ -184,17 +184,27 @@ fn relative_path(path: &str) -> Result<String, CallError> {
     Ok(parts.join("/"))
 }
 
-fn target_node(
+async fn target_node(
+    leader: &LeaderServices,
     state: &ClusterState,
     request: &RestoreVolumeBackupRequest,
     replica: Option<&Replica>,
 ) -> Result<Arc<Node>, CallError> {
+    let moves = request.new_volume.is_empty() && (request.to_any_node || !request.node.is_empty());
+    let moving = replica.filter(|_| moves);
+    let starts = leader.volumes.survey_starts(state, &Vec::from_iter(moving.map(|one| &*one.service))).await;
     let node = match replica.filter(|_| request.node.is_empty()) {
         Some(one) if request.to_any_node => {
-            Some(other_node(state, &one.service, one.slot).map_err(VolumeError::Rejected)?)
+            Some(other_node(state, &starts, &one.service, one.slot).map_err(VolumeError::Rejected)?)
         }
         Some(one) => one.node(state),
-        None => return Ok(read::node(state, &request.node)?),
+        None => {
+            let node = read::node(state, &request.node)?;
+            if let Some(one) = moving.filter(|one| one.node(state) != Some(node.id)) {
+                starts.check_restore(state, &one.service, node.id).map_err(VolumeError::Rejected)?;
+            }
+            return Ok(node);
+        }
     };
     let node = node.and_then(|node| state.node(node)).cloned();
     Ok(node.ok_or_else(|| VolumeError::NoNode { name: request.replica.clone() })?)

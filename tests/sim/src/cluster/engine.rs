@@ -33,6 +33,11 @@ pub const ABSENT_IMAGE: &str = "absent:1";
 /// An image with a health check that takes a while to pass.
 pub const CHECKED_IMAGE: &str = "checked:1";
 
+/// An image that was loaded on the machines, and must not be pulled.
+pub const LOADED_IMAGE: &str = "loaded:1";
+/// A host path that containers only read.
+pub const CERTIFICATES: &str = "/srv/certs";
+
 /// The content of a directory.
 pub type Rows = BTreeSet<usize>;
 
@@ -72,10 +77,14 @@ fn source_of(mount: &Mount) -> &str {
     mount.options.home.as_ref().and_then(|home| home.path.rsplit('/').next()).unwrap_or(&mount.source)
 }
 
+fn holds_no_rows(mount: &Mount) -> bool {
+    matches!(mount.source.as_str(), NETWORK_SHARE | CERTIFICATES)
+}
+
 /// Names what a container stores on its node, across all versions of its service.
 pub fn storage_of<'a>(service: &'a str, container: &'a ContainerSpec) -> Option<&'a str> {
     match container.mounts.first() {
-        Some(mount) => (mount.source != NETWORK_SHARE).then(|| source_of(mount)),
+        Some(mount) => (!holds_no_rows(mount)).then(|| source_of(mount)),
         None => (container.image == VOLUME_IMAGE).then_some(service),
     }
 }
@@ -89,6 +98,8 @@ pub struct SimEngine {
     pub backups: BTreeMap<String, u64>,
     pub containers: BTreeMap<String, SeenContainer>,
     pulled: BTreeSet<String>,
+    /// The host paths and loaded images that this machine does not have.
+    pub lacks: BTreeSet<&'static str>,
     created: u64,
     pub unavailable: bool,
     pub is_full: bool,
@@ -198,7 +209,14 @@ impl SimEngine {
         exposed: &[PortBinding],
     ) -> Result<ActionOutput, RuntimeError> {
         let (instance, image) = (assignment.instance, assignment.container.image.as_str());
-        if matches!(image, REMOTE_IMAGE | ABSENT_IMAGE) && !self.pulled.contains(image) {
+        if let Some(mount) =
+            assignment.container.mounts.iter().find(|one| self.lacks.contains(one.source.as_str()))
+        {
+            return Err(RuntimeError::Rejected(format!("bind source path does not exist: {}", mount.source)));
+        }
+        if self.lacks.contains(image)
+            || (matches!(image, REMOTE_IMAGE | ABSENT_IMAGE) && !self.pulled.contains(image))
+        {
             let (image, reason) = (image.to_owned(), "no such image".to_owned());
             return Err(RuntimeError::Image { image, reason });
         }
@@ -313,7 +331,7 @@ impl SimEngine {
     pub fn directory(&self, id: &str) -> Option<Directory> {
         let assignment = self.assignments.get(id)?;
         let (kind, name) = match assignment.container.mounts.first() {
-            Some(mount) if mount.source == NETWORK_SHARE || uses_mirror(&assignment.container) => {
+            Some(mount) if holds_no_rows(mount) || uses_mirror(&assignment.container) => {
                 return None;
             }
             Some(mount) if mount.options.home.is_some() => {

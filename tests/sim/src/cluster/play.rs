@@ -72,6 +72,10 @@ impl SimCluster {
         cluster.check_lasting_convergence();
         for step in &story.steps {
             if let Action::ForecastLoss(machine) = step.action {
+                if machine.is_multiple_of(2) && !cluster.has_failed() {
+                    cluster.deploy_demanding_service();
+                    cluster.check_settling();
+                }
                 cluster.check_forecast(machine);
             }
         }

@@ -92,7 +92,7 @@ fn further_stories_keep_the_promises() {
 #[test]
 fn stories_that_end_with_a_loss_keep_the_promises_and_the_forecast() {
     let survey = run_all(Workload::Forecast, SEEDS * 3 / 8..SEEDS / 2);
-    assert_covers(&survey, &["ForecastStays", "ForecastRestarts", "ForecastWaits"]);
+    assert_covers(&survey, &["ForecastStays", "ForecastRestarts", "ForecastWaits", "ForecastCannotStart"]);
 }
 
 #[test]

@@ -92,3 +92,21 @@ async fn a_server_that_a_release_interrupts_is_told_the_line_to_add() -> Result<
     assert!(!up(high, &chosen).await?.contains("a release stops"));
     shop.cluster.stop().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forecasts_and_drains_ask_the_other_nodes_for_the_image() -> Result<()> {
+    let shop = Shop { cluster: InProcessCluster::start(1, 2).await?, directory: tempfile::tempdir()? };
+    let file = "name: shop\nservices: { web: { image: 'a:1', pull_policy: never, restart: always } }";
+    fs::write(shop.directory.path().join("compose.yaml"), file)?;
+    shop.succeeds("node pause n2").await?;
+    shop.succeeds("compose up -d").await?;
+    shop.succeeds("node activate n2").await?;
+    let report = shop.succeeds("explain availability shop --node n1").await?;
+    assert!(report.contains("restarts on another node"), "{report}");
+
+    shop.cluster.engine("n2")?.remove_image("a:1");
+    let report = shop.succeeds("explain availability shop --node n1").await?;
+    assert!(report.contains("no other node can start it"), "{report}");
+    shop.fails("node drain n1 --move-data", "n2 lacks the image").await?;
+    shop.cluster.stop().await
+}

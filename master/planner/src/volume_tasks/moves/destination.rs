@@ -1,13 +1,13 @@
 //! Checks that the users of some volumes can continue on another node, and chooses that node.
 //!
-//! Invariant: nothing is stopped for a move whose replicas do not fit on its destination.
+//! Invariant: nothing is stopped for a move whose replicas do not fit on its destination, or could not start there.
 
 use std::cmp::Reverse;
 
 use skein_common::{InstanceId, NodeId, Timestamp, instance::Slot};
 use skein_master_state::state::DataKind;
 use skein_master_state::storage::{
-    operations::DataMove,
+    operations::{DataMove, NodeDrain},
     volume_backups::StopCause,
     volume_tasks::{MoveWork, VolumeTask},
 };
@@ -159,6 +159,46 @@ impl VolumePlanner {
                 let (name, to) = (state.slot_name(service, slot), state.node_name(to));
                 return Err(format!("{name} could not start on {to} ({explanation}): see skein node ls"));
             }
+            self.starts.check(state, &service.spec, to)?;
+        }
+        Ok(())
+    }
+
+    /// The nodes on which one of the replicas could not start.
+    pub(super) fn unable_nodes(&self, replicas: &[ReplicaKey]) -> Vec<NodeId> {
+        let state = &*self.state;
+        let wanted = replicas.iter().filter(|one| self.is_wanted(**one));
+        let services: Vec<_> = wanted.filter_map(|(id, _)| state.service(*id)).collect();
+        let is_unable = |node: &NodeId| {
+            services.iter().any(|one| self.starts.obstacle(state, &one.spec, *node).is_some())
+        };
+        state.nodes().map(|node| node.id).filter(is_unable).collect()
+    }
+
+    /// Checks the services that leave a drained node without a move: on their standby, or else on any other node.
+    pub(super) fn check_replacements(&self, drain: NodeDrain, avoid: &[NodeId]) -> Result<(), String> {
+        let (state, from) = (&*self.state, drain.node);
+        let with_data: Vec<_> = volume_move::services_with_data(state, from).map(|one| one.id).collect();
+        let leaving = state.instances_on(from).filter(|one| {
+            one.is_live()
+                && one.is_ready()
+                && matches!(one.slot, Slot::Number(_))
+                && !with_data.contains(&one.service)
+        });
+        for spec in leaving.filter_map(|one| state.spec_of(one)) {
+            if spec.mode.is_job()
+                || spec.home_tie().is_some()
+                || !(drain.moves_all || spec.is_highly_available())
+            {
+                continue;
+            }
+            let standby = state.volumes().mirror_of(spec).map(|mirror| mirror.record.standby);
+            let others = state.nodes().filter(|node| {
+                node.id != from && !avoid.contains(&node.id) && standby.is_none_or(|id| id == node.id)
+            });
+            let others = others.filter(|node| node.takes_instances() && node.suits(spec));
+            let checks: Vec<_> = others.map(|node| self.starts.check(state, spec, node.id)).collect();
+            checks.into_iter().reduce(Result::or).unwrap_or(Ok(()))?;
         }
         Ok(())
     }

@@ -102,7 +102,7 @@ impl VolumePlanner {
         check_no_arrival(state, from)?;
         let (name, mut steps, mut planned) = (state.node_name(from), Vec::new(), Vec::new());
         for target in BTreeSet::from_iter(services_to_move(state, from, moves_all).map(target_of)) {
-            let step = DataMove { from, to: None, avoid: avoid.to_vec(), accepts_change, may_stop: true };
+            let mut step = DataMove { from, to: None, avoid: avoid.to_vec(), accepts_change, may_stop: true };
             let mut own = services_to_move(state, from, moves_all).filter(|one| target_of(one) == target);
             // It shares a volume with an earlier stack.
             if own.all(|service| planned.iter().any(|((id, _), _)| *id == service.id)) {
@@ -121,10 +121,13 @@ impl VolumePlanner {
                     home.path
                 ));
             }
+            // The step chooses again when it starts, perhaps on a leader that has not asked the nodes.
+            step.avoid.extend(self.unable_nodes(&work.replicas));
             planned.extend(work.replicas.into_iter().map(|replica| (replica, to)));
             let after = Vec::from_iter(steps.len().checked_sub(1));
             steps.push(waiting(target.to_owned(), StepWork::Move(step), after, to));
         }
+        self.check_replacements(drain, avoid)?;
         steps.push(waiting(name.clone(), StepWork::Drain(drain), (0..steps.len()).collect(), from));
         Ok(self.new_operation(key, OperationKind::DrainNode(from), name, steps))
     }

@@ -94,7 +94,10 @@ impl VolumePlanner {
     }
 
     fn destination(&self, restore: NodeRestore, replica: &Replica) -> Result<NodeId, String> {
-        let node = restore.to.map_or_else(|| other_node(&self.state, &replica.service, replica.slot), Ok)?;
+        let node = restore
+            .to
+            .map_or_else(|| other_node(&self.state, &self.starts, &replica.service, replica.slot), Ok)?;
+        self.starts.check_restore(&self.state, &replica.service, node)?;
         check_node(replica, self.state.node(node).ok_or("the chosen node was removed")?).map_err(explain)?;
         Ok(node)
     }

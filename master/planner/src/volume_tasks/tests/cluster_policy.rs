@@ -69,7 +69,7 @@ impl Leader {
     fn restore_elsewhere(&mut self, backup: &Snapshot) -> Vec<String> {
         let state = &self.0.state.clone();
         let replica = Replica::new(state, state.service_by_name(&backup.service).unwrap(), SLOT);
-        let node = other_node(state, &replica.service, SLOT).unwrap();
+        let node = other_node(state, &StartSurvey::default(), &replica.service, SLOT).unwrap();
         let (work, _) =
             RestoreRequest::default().replace(state, &Caller::Root, &replica, backup, node).unwrap();
         self.queue(VolumeWork::Restore(work.clone()), node).unwrap();
@@ -288,7 +288,7 @@ fn a_host_path_that_does_not_fit_leaves_the_volumes_their_backups() {
 
         let state = &leader.0.state.clone();
         let replica = Replica::new(state, state.service(web).unwrap(), SLOT);
-        let other = other_node(state, &replica.service, SLOT).unwrap();
+        let other = other_node(state, &StartSurvey::default(), &replica.service, SLOT).unwrap();
         let (work, _) =
             RestoreRequest::default().replace(state, &Caller::Root, &replica, &partial, other).unwrap();
         let notes = coverage::omissions(state, &work, node);

@@ -7,6 +7,7 @@ use skein_common::{
 use skein_master_state::storage::operations::{NodeDrain, Operation, OperationState};
 
 use super::*;
+use crate::start_checks::tests::{lacking, other_nodes, reading_certificates};
 
 fn key() -> OperationKey {
     OperationKey { id: OperationId::from_random(1), fingerprint: 0 }
@@ -191,6 +192,28 @@ fn data_does_not_move_to_another_node_that_is_about_to_be_drained() {
         assert_eq!(leader.plan_drain(from, true, &[avoided]).unwrap().steps[0].node, Some(left));
     }
     assert!(leader.plan_drain(from, true, &others).unwrap_err().starts_with("no other node can take"));
+}
+
+#[test]
+fn a_drain_needs_a_node_that_has_the_host_paths_of_each_service() {
+    for (volumes, able) in [(&["data"][..], 0), (&["data"][..], 1), (&[][..], 0)] {
+        let mut leader = Leader::new();
+        let service = leader.deploy(reading_certificates(with_volumes("db", volumes)));
+        let node = leader.runs_on(service).unwrap();
+        let others = other_nodes(&leader.0.state, node);
+        let plan = |without: &[NodeId]| {
+            let planner =
+                VolumePlanner { starts: lacking(&leader.0.state, without).into(), ..leader.planner() };
+            planner.plan_drain(key(), NodeDrain { node, moves_all: true, within: None }, false, &[])
+        };
+        assert!(plan(&others).unwrap_err().contains("lacks /srv/certs"));
+        let operation = plan(&[others[1 - able]]).unwrap();
+        if !volumes.is_empty() {
+            leader.0.accept(CommandKind::VolumeTask(leader.planner().start_operation(operation).update));
+            assert_eq!(leader.settle(), ["move copying"]);
+            assert_eq!(leader.destination(), others[able]);
+        }
+    }
 }
 
 #[test]

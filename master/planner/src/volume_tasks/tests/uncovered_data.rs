@@ -49,7 +49,10 @@ fn a_dump_follows_the_restore_of_a_shared_volume() {
     leader.complete(TaskStep::Writing);
     assert_eq!([app, files].map(|id| leader.runs_on(id)), [None, Some(new)]);
     assert!(leader.submit(dump_restore(app), other).unwrap_err().contains("add --to"));
-    assert_eq!(other_node(&leader.0.state, leader.0.state.service(app).unwrap(), SLOT), Ok(new));
+    assert_eq!(
+        other_node(&leader.0.state, &StartSurvey::default(), leader.0.state.service(app).unwrap(), SLOT),
+        Ok(new)
+    );
     assert_eq!(leader.submit(dump_restore(app), new).unwrap(), ["restore loading"]);
     assert_eq!([app, files].map(|id| leader.runs_on(id)), [Some(new); 2]);
 }
@@ -107,7 +110,8 @@ fn a_database_with_a_host_path_fails_over_only_with_its_dump() {
     leader.0.pass(Duration::from_mins(10));
     leader.0.settle();
     assert_eq!(leader.runs_on(db), None);
-    let target = lost_replicas(&leader.0.state, leader.0.now)[0].target.clone().unwrap();
+    let target =
+        lost_replicas(&leader.0.state, &StartSurvey::default(), leader.0.now)[0].target.clone().unwrap();
     leader.settle();
     let planner = leader.planner();
     let task = planner.tasks.active().find(|task| task.step == TaskStep::Opening).unwrap();

@@ -46,6 +46,7 @@ pub(super) async fn restore_node(
         }
     }
     let backups = backups_for(volumes, state, request.node, known.is_some()).await?;
+    volumes.refresh_restore_targets().await;
     let mut planned = None;
     // Reading the repository takes time, in which the state can change and another call can start the operation.
     volumes
