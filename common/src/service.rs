@@ -33,6 +33,7 @@ mod route;
 mod schedule;
 mod sizing;
 mod storage;
+pub mod traffic;
 mod update;
 mod validate;
 mod zero_replicas;

@@ -173,6 +173,7 @@ prop_compose! {
         UpdatePolicy {
             parallelism, delay, monitor, progress_deadline, max_failure_permille, canary, auto_promote,
             unmonitored: monitor.is_zero() && auto_promote,
+            ignores_traffic: canary == 1,
             order: if auto_promote { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst },
             failure_action: if auto_promote { FailureAction::Rollback } else { FailureAction::Pause },
         }
@@ -814,6 +815,7 @@ fn high_availability_makes_an_unspecified_order_automatic() {
             let wire = v1::ServiceSpec { availability: availability.into(), update, ..plain.clone() };
             let spec = ServiceSpec::try_from(wire).unwrap();
             assert_eq!(spec.update.order, expected);
+            assert_eq!(spec.update.failure_action == FailureAction::Rollback, spec.is_highly_available());
             assert_eq!(ServiceSpec::try_from(v1::ServiceSpec::from(&spec)).unwrap(), spec);
         }
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mount, PortPublishing, ServiceSpec, UpdateOrder};
+use super::{FailureAction, Mount, PortPublishing, ServiceSpec, UpdateOrder, UpdatePolicy};
 
 /// Whether Skein departs from Docker's defaults to keep a service up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -29,6 +29,14 @@ impl ServiceAvailability {
             Self::Standard => UpdateOrder::StopFirst,
             Self::High => UpdateOrder::Automatic,
         }
+    }
+
+    /// The policy of an update or a rollback for which the user has chosen nothing.
+    #[must_use]
+    pub fn default_policy(self, is_rollback: bool) -> UpdatePolicy {
+        let rolls_back = self == Self::High && !is_rollback;
+        let failure_action = if rolls_back { FailureAction::Rollback } else { FailureAction::Pause };
+        UpdatePolicy { order: self.default_order(), failure_action, ..UpdatePolicy::default() }
     }
 }
 

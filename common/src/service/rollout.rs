@@ -9,7 +9,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Generation, UpdatePolicy};
+use super::{
+    Generation, UpdatePolicy,
+    traffic::{TrafficJudgment, TrafficVerdict},
+};
 use crate::{Revision, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +43,9 @@ pub struct Rollout {
     /// Why the masters rolled back automatically. `None` = a user made the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolled_back_because: Option<String>,
+    /// `None` = not judged. An automatic rollback keeps the judgment that has caused it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Box<TrafficJudgment>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -93,7 +99,20 @@ impl Rollout {
             since,
             unfinished_since: None,
             rolled_back_because: None,
+            traffic: None,
         }
+    }
+
+    /// The judgment, while the generation fails much more often than the previous one did.
+    #[must_use]
+    pub fn failing_traffic(&self) -> Option<&TrafficJudgment> {
+        self.traffic.as_deref().filter(|one| one.verdict != TrafficVerdict::Passed && !self.is_rollback)
+    }
+
+    /// Like [`Self::failing_traffic`], if the release is to blame.
+    #[must_use]
+    pub fn failed_traffic(&self) -> Option<&TrafficJudgment> {
+        self.failing_traffic().filter(|one| one.verdict == TrafficVerdict::Failed)
     }
 
     /// Revision since which rollouts have been replacing instances without one of them being complete.

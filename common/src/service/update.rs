@@ -37,6 +37,8 @@ pub struct UpdatePolicy {
     pub canary: u32,
     /// Promote automatically when the canaries have been Ready for the monitoring period.
     pub auto_promote: bool,
+    /// Failed requests do not fail the rollout.
+    pub ignores_traffic: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -126,6 +128,7 @@ impl Default for UpdatePolicy {
             progress_deadline: DEFAULT_PROGRESS_DEADLINE,
             canary: 0,
             auto_promote: false,
+            ignores_traffic: false,
         }
     }
 }

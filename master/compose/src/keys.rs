@@ -258,6 +258,7 @@ pub const EXTENSION: KeyTable = &[
     ("devices", Read),
     ("disruption", Read),
     ("job", Read),
+    ("judge_traffic", Read),
     ("monitoring", Read),
     ("priority", Read),
     ("probes", Read),

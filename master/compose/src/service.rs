@@ -95,7 +95,7 @@ pub fn read(
         spec.restart.condition = RestartCondition::OnFailure;
     }
     networks::read(key, &section, around.networks, &mut spec, &mut origins, report);
-    (spec.availability, spec.update.order) = (around.availability, around.availability.default_order());
+    (spec.availability, spec.update) = (around.availability, around.availability.default_policy(false));
     let deploy = section.get("deploy");
     let roles = deploy.map(|field| deploy::read(&field, &mut spec, &mut origins, report)).unwrap_or_default();
     restart(&section, &mut spec, report);

@@ -37,6 +37,8 @@ pub enum Signal {
     /// Requests are waiting for a service without replicas, or an agent has seen demand jump.
     Demand,
     Recording,
+    /// A balancer has reported requests.
+    Traffic,
 }
 
 /// How drivers treat a controller.

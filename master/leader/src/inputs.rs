@@ -82,6 +82,11 @@ pub trait Inputs {
         Load::default()
     }
 
+    /// The balancers' reports since the previous call. [`Self::take_load`] returns them too, for the autoscaler.
+    fn take_traffic(&self) -> Vec<Arc<LoadReport>> {
+        Vec::new()
+    }
+
     /// See [`ReportQueue::confirms`]. A driver may prompt the nodes that have not confirmed their instances yet.
     fn confirm(&self, instances: &[MonitoredInstance]) -> bool {
         instances.is_empty()

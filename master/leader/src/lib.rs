@@ -26,6 +26,7 @@ pub mod session;
 mod sizing;
 #[cfg(test)]
 mod tests;
+mod traffic;
 pub mod volumes;
 mod withdrawal;
 
@@ -71,6 +72,7 @@ impl LeaderSettings {
             withdrawal::runner(time),
             entry_point::runner(state, time),
             default_backups::runner(),
+            traffic::runner(),
         ]
     }
 }

@@ -36,6 +36,7 @@ pub mod start_checks;
 pub mod storage_admission;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod traffic;
 pub mod volume_backups;
 pub mod volume_move;
 pub mod volume_tasks;

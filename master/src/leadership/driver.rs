@@ -110,6 +110,7 @@ impl Driver {
             Ok(()) = self.recorded.changed(), if is(Signal::Recording) => runner.wake(),
             () = sessions.receivers.observer.queued.notified(), if is(Signal::Reports) => runner.wake(),
             () = sessions.receivers.autoscaler.poked.notified(), if is(Signal::Demand) => runner.wake(),
+            () = sessions.receivers.measurements.load.reported.notified(), if is(Signal::Traffic) => runner.wake(),
         }
     }
 }

@@ -1,11 +1,14 @@
 //! Gives the controllers access to what the leader's sessions have collected.
 
-use std::{collections::BTreeMap, ops::Deref};
+use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
 use skein_common::{
     NodeId, Timestamp,
     instance::Instance,
-    metric::usage::{HostUsage, InstanceUsage},
+    metric::{
+        load::LoadReport,
+        usage::{HostUsage, InstanceUsage},
+    },
 };
 use skein_master_autoscaler::Autoscaler;
 use skein_master_leader::{
@@ -49,6 +52,10 @@ impl Inputs for LeaderServices {
 
     fn take_load(&self) -> Load {
         self.autoscaler.take()
+    }
+
+    fn take_traffic(&self) -> Vec<Arc<LoadReport>> {
+        self.measurements.load.take_unjudged()
     }
 
     fn confirm(&self, instances: &[MonitoredInstance]) -> bool {

@@ -16,27 +16,45 @@ use skein_common::{
     metric::load::{LoadReport, ServiceLoad},
     service::Protocol,
 };
+use tokio::sync::Notify;
 
 /// The longest window that can be queried.
 pub const KEEP: Duration = Duration::from_secs(60);
 /// Maximum number of reports kept for a node.
 const REPORTS_MAX: usize = 128;
+/// No release is judged while a recovery is open.
+const UNJUDGED_MAX: usize = 10_000;
 
 /// The reports of the last minute, by node.
 #[derive(Debug, Default)]
-pub struct LoadStore(Mutex<HashMap<NodeId, NodeLoadReports>>);
+pub struct LoadStore {
+    nodes: Mutex<HashMap<NodeId, NodeLoadReports>>,
+    /// The reports with requests that no release has been judged by yet.
+    unjudged: Mutex<Vec<Arc<LoadReport>>>,
+    pub(crate) reported: Notify,
+}
 
 /// Oldest first.
 type NodeLoadReports = VecDeque<Arc<LoadReport>>;
 
 impl LoadStore {
     fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, NodeLoadReports>> {
-        self.0.lock()
+        self.nodes.lock()
+    }
+
+    pub(crate) fn take_unjudged(&self) -> Vec<Arc<LoadReport>> {
+        std::mem::take(&mut *self.unjudged.lock())
     }
 
     /// Stores the report of one heartbeat and returns it for sharing.
     pub fn record(&self, node: NodeId, report: LoadReport) -> Arc<LoadReport> {
         let report = Arc::new(report);
+        let mut unjudged = self.unjudged.lock();
+        if !report.ports.is_empty() && unjudged.len() < UNJUDGED_MAX {
+            unjudged.push(report.clone());
+            self.reported.notify_one();
+        }
+        drop(unjudged);
         let mut nodes = self.lock();
         let reports = nodes.entry(node).or_default();
         reports.push_back(report.clone());

@@ -430,6 +430,9 @@ pub struct Plan {
     /// Anonymous volumes with data, which later generations mount too. Only at the eighth feature level.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept_volumes: Vec<(NodeId, String)>,
+    /// Verdicts on releases. Only at the eighth feature level.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub traffic: Vec<TrafficStep>,
     /// Changes of the instances that are kept for a rollback. Only at the eighth feature level.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reserves: Vec<(InstanceId, ReserveStep)>,
@@ -529,6 +532,17 @@ pub struct RolloutStep {
     pub generation: Generation,
     pub verdict: RolloutVerdict,
     pub reason: String,
+}
+
+/// What the traffic has shown about a release. Skipped when the rollout has been replaced or resumed by then.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficStep {
+    pub service: ServiceId,
+    /// `since` of the rollout.
+    pub since: Revision,
+    pub judgment: skein_common::service::traffic::TrafficJudgment,
+    /// A completed rollout runs again, so that it is rolled back.
+    pub reopens: bool,
 }
 
 /// What the planner concluded about a rollout.

@@ -98,6 +98,7 @@ fn plan() -> Plan {
         vec![PortBinding { container_port: 80, host_port: 20_000, protocol: Protocol::Tcp, public: false }];
     Plan {
         kept_volumes: Vec::new(),
+        traffic: Vec::new(),
         reserves: Vec::new(),
         create: vec![NewInstance {
             id: instance,

@@ -76,10 +76,9 @@ pub(crate) fn is_only_monitored(state: &ClusterState, service: &Service) -> bool
 /// Whether a deployment resumes a rollout that a failure has paused. Compose users repeat `up` after a failure. That is
 /// safe, and its success true, unless an instance of the new generation is still failing.
 pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
-    let has_failed = service
-        .rollout
-        .as_ref()
-        .is_some_and(|one| one.phase == RolloutPhase::Paused && !one.is_paused_by_user());
+    let has_failed = service.rollout.as_ref().is_some_and(|one| {
+        one.phase == RolloutPhase::Paused && !one.is_paused_by_user() && one.failed_traffic().is_none()
+    });
     let period = policy(service).monitoring_period().max(STARTUP_PERIOD);
     let mut new = state
         .instances_of(service.id)

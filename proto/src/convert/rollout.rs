@@ -1,6 +1,9 @@
 //! Conversions of the state of a rollout. Only masters send it, so there is no incoming conversion.
 
-use skein_common::service::rollout::{Rollout, RolloutPhase};
+use skein_common::service::{
+    rollout::{Rollout, RolloutPhase},
+    traffic::{TrafficJudgment, TrafficVerdict},
+};
 
 use super::timestamp_to_wire;
 use crate::v1;
@@ -19,6 +22,27 @@ impl From<&Rollout> for v1::Rollout {
             pull: rollout.pull.clone(),
             started_at: Some(timestamp_to_wire(rollout.started_at)),
             changed_at: Some(timestamp_to_wire(rollout.changed_at)),
+            traffic: Some(traffic(rollout.traffic.as_deref())),
         }
+    }
+}
+
+fn traffic(judgment: Option<&TrafficJudgment>) -> v1::TrafficJudgment {
+    let Some(judgment) = judgment else {
+        let (verdict, message) = (v1::TrafficVerdict::NotJudged.into(), "not judged".to_owned());
+        return v1::TrafficJudgment { verdict, message, ..Default::default() };
+    };
+    let (verdict, word) = match judgment.verdict {
+        TrafficVerdict::Passed => (v1::TrafficVerdict::Passed, "passed"),
+        TrafficVerdict::Degraded => (v1::TrafficVerdict::Degraded, "degraded"),
+        TrafficVerdict::Failed => (v1::TrafficVerdict::Failed, "rejected"),
+    };
+    v1::TrafficJudgment {
+        verdict: verdict.into(),
+        message: format!("{word}: {judgment}"),
+        requests: judgment.new.requests,
+        failed: judgment.new.failed,
+        previous_requests: judgment.previous.requests,
+        previous_failed: judgment.previous.failed,
     }
 }

@@ -21,7 +21,7 @@ use skein_common::{
         ContainerOptions, ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DataPolicy, DisruptionBudget,
         HealthTest, Healthcheck, HostAccess, LoggingConfig, Mount, MountKind, MountOptions, PortPublishing,
         PortSpec, Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy,
-        ServiceAvailability, ServiceMode, ServiceSpec, SizingPolicy, Ulimit, UpdatePolicy, VolumeReplication,
+        ServiceAvailability, ServiceMode, ServiceSpec, SizingPolicy, Ulimit, VolumeReplication,
     },
 };
 
@@ -61,7 +61,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             restart_policy.condition = v1::RestartCondition::OnFailure.into();
         }
         let availability = availability(&mut reader, wire.availability);
-        let order = availability.default_order();
+        let [update, rollback] = [false, true].map(|is_rollback| availability.default_policy(is_rollback));
         let spec = Self {
             name: wire.name,
             labels: wire.labels.into_iter().collect(),
@@ -76,11 +76,8 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
                 .enumerate()
                 .map(|(position, port)| port_spec(&mut reader, position, port))
                 .collect(),
-            update: wire.update.map_or_else(
-                || UpdatePolicy { order, ..UpdatePolicy::default() },
-                |wire| update_policy(&mut reader, "update", wire, order),
-            ),
-            rollback: wire.rollback.map(|wire| update_policy(&mut reader, "rollback", *wire, order)),
+            update: wire.update.map_or(update, |wire| update_policy(&mut reader, "update", wire, update)),
+            rollback: wire.rollback.map(|wire| update_policy(&mut reader, "rollback", *wire, rollback)),
             disruption: wire.disruption.map(DisruptionBudget::from),
             job: wire.job_policy.map(|wire| job_policy(&mut reader, wire)).unwrap_or_default(),
             schedule: wire.schedule.map(|wire| schedule::schedule(&mut reader, wire)),

@@ -23,6 +23,8 @@ struct StoredUpdatePolicy {
     /// See [`UpdatePolicy::with_recorded_monitor`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     explicit_monitor: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    ignores_traffic: bool,
 }
 
 impl Serialize for UpdatePolicy {
@@ -30,12 +32,12 @@ impl Serialize for UpdatePolicy {
         #[rustfmt::skip]
         let Self {
             parallelism, order, delay, max_failure_permille, failure_action, progress_deadline, canary, auto_promote,
-            monitor: _, unmonitored: _,
+            ignores_traffic, monitor: _, unmonitored: _,
         } = *self;
         #[rustfmt::skip]
         let stored = StoredUpdatePolicy {
             parallelism, order, delay, max_failure_permille, failure_action, progress_deadline, canary, auto_promote,
-            monitor: self.monitoring_period(), explicit_monitor: self.has_monitor_mark(),
+            ignores_traffic, monitor: self.monitoring_period(), explicit_monitor: self.has_monitor_mark(),
         };
         stored.serialize(serializer)
     }
@@ -46,12 +48,12 @@ impl<'de> Deserialize<'de> for UpdatePolicy {
         #[rustfmt::skip]
         let StoredUpdatePolicy {
             parallelism, order, delay, max_failure_permille, failure_action, progress_deadline, canary, auto_promote,
-            monitor, explicit_monitor,
+            ignores_traffic, monitor, explicit_monitor,
         } = StoredUpdatePolicy::deserialize(deserializer)?;
         #[rustfmt::skip]
         let policy = Self {
             parallelism, order, delay, max_failure_permille, failure_action, progress_deadline, canary, auto_promote,
-            ..Self::default()
+            ignores_traffic, ..Self::default()
         };
         Ok(policy.with_recorded_monitor(monitor, explicit_monitor))
     }

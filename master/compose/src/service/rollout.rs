@@ -1,6 +1,7 @@
 //! Reads `update_config` and `rollback_config`, which control how instances are replaced.
 //!
-//! Invariant: a missing key gets Swarm's default, except for the order of a highly available service.
+//! Invariant: a missing key gets Swarm's default, except for the order and the failure action of a highly available
+//! service.
 
 use skein_common::service::{FailureAction, ServiceAvailability, UpdateOrder, UpdatePolicy};
 
@@ -20,7 +21,7 @@ pub fn read(
     availability: ServiceAvailability,
     report: &mut DiagnosticReport,
 ) -> UpdatePolicy {
-    let mut policy = UpdatePolicy { order: availability.default_order(), ..UpdatePolicy::default() };
+    let mut policy = availability.default_policy(is_rollback);
     let Some(section) = field.section(keys::UPDATE, report) else { return policy };
     if let Some(parallelism) = section.get("parallelism").and_then(|field| field.count(0, report)) {
         policy.parallelism = parallelism;

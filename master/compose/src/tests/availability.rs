@@ -7,7 +7,27 @@ fn highly_available(body: &str) -> String {
 }
 
 #[test]
-fn high_availability_changes_only_the_default_order() {
+fn high_availability_rolls_back_a_failed_update_by_default() {
+    for (keys, action) in [
+        ("init: true", FailureAction::Rollback),
+        ("deploy: { update_config: { delay: 1s }, rollback_config: { delay: 1s } }", FailureAction::Rollback),
+        ("deploy: { update_config: { failure_action: pause } }", FailureAction::Pause),
+    ] {
+        let spec = stack(&highly_available(keys)).services.remove(0).spec;
+        assert_eq!(spec.update.failure_action, action, "{keys}");
+        assert!(spec.rollback.is_none_or(|policy| policy.failure_action == FailureAction::Pause));
+        assert_eq!(only(keys).update.failure_action, FailureAction::Pause);
+    }
+}
+
+#[test]
+fn traffic_judges_a_release_unless_the_file_opts_out() {
+    assert!(only("x-skein: { judge_traffic: false }").update.ignores_traffic);
+    assert!(!only("x-skein: { judge_traffic: true }").update.ignores_traffic);
+}
+
+#[test]
+fn high_availability_changes_the_default_order() {
     for (update, order) in [
         ("parallelism: 2", UpdateOrder::Automatic),
         ("order: stop-first", UpdateOrder::StopFirst),

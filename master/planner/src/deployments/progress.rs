@@ -176,6 +176,13 @@ fn of_declared(
             return done.because(ProgressState::Superseded, "Superseded", message);
         }
     }
+    // The rollout has completed, but the deployment still waits for other services.
+    if let Some(judgment) = rollout.filter(|one| !one.is_in_progress()).and_then(Rollout::failed_traffic)
+        && deployed.change != ServiceChange::Unchanged
+        && service.spec.update.failure_action != FailureAction::Continue
+    {
+        return done.because(ProgressState::Failed, "InstancesFailed", judgment.to_string());
+    }
     if let Some(message) = port_conflict(state, service) {
         return if now.since(deployment.created_at) < PORT_FREED_WITHIN {
             done.because(ProgressState::Converging, ObstacleCause::InstancesNotReady.name(), message)

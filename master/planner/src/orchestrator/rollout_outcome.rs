@@ -2,6 +2,7 @@
 //!
 //! A failure is an instance of the new generation that has failed, could not start or has been restarted since the
 //! rollout started or was last resumed. So is a server that has exited with 0. Failures are counted per slot.
+//! A rollout also fails by the stored verdict of `traffic`.
 //!
 //! Invariant: the outcome is a pure function of state and time. Each outcome is emitted once, because `apply` stores
 //! it.
@@ -110,7 +111,8 @@ fn verdict(
     if rollout.phase == RolloutPhase::AwaitingPromotion && rollout.promoted {
         return Some((RolloutVerdict::Promote, String::new()));
     }
-    let reason = too_many_failures(slots, policy, survey, rollout);
+    let reason = too_many_failures(slots, policy, survey, rollout)
+        .or_else(|| rollout.failed_traffic().map(ToString::to_string));
     if let Some(verdict) = reason.and_then(|reason| failed(policy, rollout, reason)) {
         return Some(verdict);
     }

@@ -31,7 +31,7 @@ use super::{
     },
     jobs::{job, scheduled_jobs},
     networks, rebalance,
-    workloads::{rollout, service},
+    workloads::{rollout, service, traffic},
 };
 use crate::{
     command::{CommandOutcome, DesiredChange, NewInstance, PendingExplanation, Placement, Plan},
@@ -62,6 +62,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandRes
     plan.expire.iter().for_each(|service| job::expire(step, *service));
     plan.schedules.iter().for_each(|due| scheduled_jobs::conclude(step, due));
     plan.addresses.iter().for_each(|service| address(step, *service));
+    plan.traffic.iter().for_each(|judged| traffic::judge(step, judged));
     plan.rollouts.iter().for_each(|conclusion| rollout::conclude(step, conclusion));
     plan.handovers.iter().for_each(|ready| super::handover::complete(step, *ready));
     plan.rebalance.iter().for_each(|conclusion| rebalance::conclude(step, conclusion));

@@ -12,3 +12,4 @@ pub(super) mod rollout;
 pub(super) mod service;
 pub(super) mod sizing;
 pub(super) mod stops;
+pub(super) mod traffic;

@@ -99,7 +99,7 @@ pub fn required_level(command: &Command) -> FeatureLevel {
 
 fn level_of_plan(plan: &Plan) -> FeatureLevel {
     let reverts = plan.rollouts.iter().any(|step| step.verdict == RolloutVerdict::Revert);
-    if reverts || !plan.kept_volumes.is_empty() || !plan.reserves.is_empty() {
+    if reverts || !plan.kept_volumes.is_empty() || !plan.reserves.is_empty() || !plan.traffic.is_empty() {
         FeatureLevel::EIGHTH
     } else {
         FeatureLevel::FLOOR
@@ -170,5 +170,7 @@ fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         sysctls: _, ulimits: _, logging: _, oom_score_adj: _, pull: _, options: _, removed_environment: _,
         configs: _, healthcheck: _, shm_bytes: _, no_new_privileges: _, host_access: _, attached: _,
     } = container;
-    if *spec.backup_method() == BackupMethod::Unpaused { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
+    let ignores_traffic = spec.rollback.iter().chain([&spec.update]).any(|policy| policy.ignores_traffic);
+    let is_unpaused = *spec.backup_method() == BackupMethod::Unpaused;
+    if is_unpaused || ignores_traffic { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
 }

@@ -15,16 +15,15 @@ pub(super) fn update_policy(
     reader: &mut FieldReader<'_>,
     name: &str,
     wire: v1::UpdatePolicy,
-    default_order: UpdateOrder,
+    defaults: UpdatePolicy,
 ) -> UpdatePolicy {
     let field = |leaf: &str| format!("spec.{name}.{leaf}");
     let order = match reader.variant(&field("order"), wire.order) {
-        None | Some(UpdateOrder::Automatic) => default_order,
+        None | Some(UpdateOrder::Automatic) => defaults.order,
         Some(chosen) => chosen,
     };
     let failure_action =
-        reader.variant(&field("failure_action"), wire.failure_action).unwrap_or(FailureAction::Pause);
-    let defaults = UpdatePolicy::default();
+        reader.variant(&field("failure_action"), wire.failure_action).unwrap_or(defaults.failure_action);
     // Responses fill in every default.
     let is_filled_in = wire.delay.is_some() && wire.progress_deadline.is_some();
     let is_explicit = wire.monitor.is_some() && (wire.explicit_monitor || !is_filled_in);
@@ -40,6 +39,7 @@ pub(super) fn update_policy(
             .unwrap_or(DEFAULT_PROGRESS_DEADLINE),
         canary: wire.canary,
         auto_promote: wire.auto_promote,
+        ignores_traffic: wire.ignore_traffic,
         ..defaults.with_recorded_monitor(monitor, is_explicit)
     }
 }
@@ -57,6 +57,7 @@ impl From<&UpdatePolicy> for v1::UpdatePolicy {
             progress_deadline: Some(duration_to_wire(policy.progress_deadline)),
             canary: policy.canary,
             auto_promote: policy.auto_promote,
+            ignore_traffic: policy.ignores_traffic,
         }
     }
 }

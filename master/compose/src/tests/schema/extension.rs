@@ -47,6 +47,7 @@ pub const EXTENSION: Syntax = Section(
         ("devices", Map(&Either(&NUMBER, &DEVICE))),
         ("disruption", Section(keys::DISRUPTION, &[("max_unavailable min_available", COUNT)])),
         ("job", JOB),
+        ("judge_traffic", FLAG),
         ("monitoring", Section(keys::MONITORING, &[("interval", DURATION)])),
         ("priority", Integer(0, 100)),
         ("probes", Section(keys::PROBES, &[("liveness readiness startup", PROBE)])),

@@ -31,9 +31,21 @@ pub(in crate::apply) fn accept(step: &mut ApplyContext<'_>, id: ServiceId) {
 
 /// Call this when the rollout of a service's current generation has failed.
 pub(in crate::apply) fn withdraw(step: &mut ApplyContext<'_>, service: &Service, cause: &str) {
-    let all = unmonitored_deployments(step.state, service);
-    let accepted: Vec<_> = all.filter(|one| one.is_good()).cloned().collect();
-    for deployment in accepted {
+    let all = unmonitored_deployments(step.state, service).cloned().collect();
+    fail(step, all, service, cause);
+}
+
+/// Call this when a completed rollout is about to be rolled back, so that no rollback of the stack returns to it.
+pub(super) fn withdraw_late(step: &mut ApplyContext<'_>, service: &Service, cause: &str) {
+    let all = step.state.deployments(service.spec.stack()).iter().filter(|deployment| {
+        deployment.declared().any(|one| (one.id, one.generation) == (service.id, service.generation))
+    });
+    let all = all.cloned().collect();
+    fail(step, all, service, cause);
+}
+
+fn fail(step: &mut ApplyContext<'_>, deployments: Vec<Arc<Deployment>>, service: &Service, cause: &str) {
+    for deployment in deployments.into_iter().filter(|one| one.is_good()) {
         let reason = format!("{}: {cause}", service.spec.name);
         let result = DeploymentResult { outcome: DeploymentOutcome::Failed, reason, failures: Vec::new() };
         history::finish(step, &deployment.stack, deployment.number, result);

@@ -69,14 +69,21 @@ pub(in crate::apply) fn control(
         RolloutControl::Resume => {
             retry_failed_step(step, &service);
             let (phase, reason) = (RolloutPhase::Running, String::new());
-            let running = Rollout { phase, reason, since, unfinished_since: None, ..rollout };
+            let running = Rollout { phase, reason, since, unfinished_since: None, traffic: None, ..rollout };
             (running, EventReason::RolloutResumed, "resumed")
         }
         RolloutControl::Promote => {
             let phase = RolloutPhase::Running;
             let reason = String::new();
-            let promoted =
-                Rollout { phase, promoted: true, reason, since, unfinished_since: None, ..rollout };
+            let promoted = Rollout {
+                phase,
+                promoted: true,
+                reason,
+                since,
+                unfinished_since: None,
+                traffic: None,
+                ..rollout
+            };
             (promoted, EventReason::RolloutPromoted, "promoted")
         }
         RolloutControl::Undo { .. } | RolloutControl::Revert { .. } => {
@@ -161,6 +168,8 @@ fn roll_back_to(
     }
     if let Some(rollout) = &mut back.rollout {
         rollout.rolled_back_because = failure.map(str::to_owned);
+        let cause = service.rollout.as_ref().filter(|_| failure.is_some()).and_then(Rollout::failed_traffic);
+        rollout.traffic = cause.copied().map(Box::new);
     }
     let reason = failure.unwrap_or("requested by a user");
     let mut message =
@@ -258,7 +267,12 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, conclusion: &Rollo
     // Version 0.2 applied such a conclusion, and its log must replay to the same state.
     let overruled =
         rollout.phase == RolloutPhase::Paused && step.state.follows(ReplayRule::RolloutPausePrecedence);
-    if stale || overruled {
+    // The plan is older than the verdict of the traffic.
+    let is_outdated = conclusion.verdict == RolloutVerdict::Complete
+        && rollout.failed_traffic().is_some()
+        && rollout.reason.is_empty()
+        && !service.is_stopped();
+    if stale || overruled || is_outdated {
         return;
     }
     if matches!(conclusion.verdict, RolloutVerdict::Pause | RolloutVerdict::RollBack | RolloutVerdict::Revert)
