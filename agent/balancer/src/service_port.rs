@@ -571,6 +571,14 @@ impl LeasedEndpoint {
             let ResolvedEndpoint { instance, address, .. } = self.lease.endpoint;
             tracing::warn!(service = self.port.0.name, %instance, %address, "instance temporarily ejected from load balancing after repeated failures");
         }
+        self.report_if_urgent(ending);
+    }
+
+    /// Call this after the result is counted.
+    pub(crate) fn report_if_urgent(&self, ending: AttemptResult) {
+        if self.load().is_urgent(ending) {
+            self.port.0.signals.demand.notify_one();
+        }
     }
 }
 

@@ -460,6 +460,7 @@ impl<'a> TcpRelay<'a> {
         requests.instance_sent(bytes, |status| {
             let now = Instant::now();
             self.held.load().count(AttemptResult::Answered(status), now.duration_since(self.began.get()));
+            self.held.report_if_urgent(AttemptResult::Answered(status));
             if self.held.has_period_changed(self.answered.replace(now), now) {
                 self.is_spread_due.set(true);
             }

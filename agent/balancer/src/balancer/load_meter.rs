@@ -33,7 +33,7 @@ const GONE_MAX: usize = 256;
 #[derive(Debug)]
 pub struct LoadMeter {
     metered: Mutex<LoadMeterState>,
-    /// Signals a request for a service that has no instance.
+    /// See [`Self::demand`].
     demand: Arc<Notify>,
     descriptors: Arc<FileDescriptors>,
 }
@@ -77,8 +77,8 @@ impl LoadMeter {
         self.descriptors.measured()
     }
 
-    /// Signals a request for a service that has no instance, so that the masters are notified before the next regular
-    /// report.
+    /// Signals a request for a service that has no instance, or one of the first failures of an instance, so that the
+    /// masters are notified before the next regular report.
     #[must_use]
     pub const fn demand(&self) -> &Arc<Notify> {
         &self.demand

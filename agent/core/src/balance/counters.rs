@@ -64,6 +64,9 @@ impl AttemptResult {
     }
 }
 
+/// Number of reports after which the failures of an endpoint wait for the regular heartbeat.
+const EARLY_REPORTS: u64 = 24;
+
 /// Counters of one endpoint.
 #[derive(Debug, Default)]
 pub(super) struct EndpointCounters {
@@ -87,6 +90,8 @@ pub(super) struct EndpointCounters {
     latencies: OnceLock<Box<[AtomicU64]>>,
     /// The counts at the last report.
     told: Mutex<RequestCounts>,
+    /// Number of reports that have contained failures.
+    failing_reports: AtomicU64,
 }
 
 /// The totals that show whether an endpoint makes progress.
@@ -193,6 +198,30 @@ impl EndpointCounters {
         let counts = self.counts();
         let news = counts.since(&told);
         *told = counts;
+        self.failing_reports.fetch_add(u64::from(news.endings.failures() > 0), Relaxed);
         news
+    }
+
+    pub(super) fn is_urgent(&self, ending: AttemptResult) -> bool {
+        matches!(ending, AttemptResult::Answered(500..) | AttemptResult::Late | AttemptResult::Broken)
+            && self.failing_reports.load(Relaxed) < EARLY_REPORTS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_failures_of_an_endpoint_are_reported_early() {
+        let (counters, failure) = (EndpointCounters::default(), AttemptResult::Answered(500));
+        assert!(!counters.is_urgent(AttemptResult::Answered(404)));
+        for _ in 0..EARLY_REPORTS {
+            assert!(counters.take_new_counts().is_zero());
+            assert!(counters.is_urgent(failure));
+            counters.ended(failure, Duration::ZERO);
+            assert_eq!(counters.take_new_counts().endings.server_errors, 1);
+        }
+        assert!(!counters.is_urgent(failure));
     }
 }

@@ -162,6 +162,12 @@ impl EndpointLoad {
         self.meter.ended(ending, took);
     }
 
+    /// Whether the leader should learn of this result early. The first failures of an instance may be those of a release.
+    #[must_use]
+    pub fn is_urgent(&self, ending: AttemptResult) -> bool {
+        self.meter.is_urgent(ending)
+    }
+
     /// Counts a request in `tcp` mode whose client has closed its side of the connection. The request stays open, because
     /// the client may still read the response.
     pub fn count_client_closed(&self) {
