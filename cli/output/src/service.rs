@@ -7,7 +7,7 @@ use skein_common::{Timestamp, service::STACK_LABEL};
 pub use skein_proto::v1::StackSummary;
 use skein_proto::v1::{
     JobPhase, Protocol, PublishMode, RolloutPhase, RunState, Service, ServiceSpec, ServiceStatus,
-    service_spec::Mode,
+    TrafficVerdict, service_spec::Mode,
 };
 
 use super::{Column, TableRow, column, json, text, wide};
@@ -167,12 +167,16 @@ impl TableRow for StackSummary {
     }
 }
 
-/// Describes a rollout that is not complete.
+/// Describes a rollout that is not complete, or a release whose requests fail.
 pub fn rollout(service: &Service) -> Option<String> {
     let rollout = service.rollout.as_ref()?;
     let what = if rollout.is_rollback { "rollback" } else { "rollout" };
     let state = match rollout.phase() {
-        RolloutPhase::Completed | RolloutPhase::Unspecified => return None,
+        RolloutPhase::Completed | RolloutPhase::Unspecified => {
+            let traffic = rollout.traffic.as_ref().filter(|_| !rollout.is_rollback)?;
+            let is_failing = matches!(traffic.verdict(), TrafficVerdict::Degraded | TrafficVerdict::Failed);
+            return is_failing.then(|| format!("release {}", traffic.message));
+        }
         RolloutPhase::Running => format!("{what} in progress"),
         RolloutPhase::AwaitingPromotion => format!("{what} waiting for promotion"),
         RolloutPhase::Paused => format!("{what} paused"),

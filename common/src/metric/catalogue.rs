@@ -191,6 +191,7 @@ pub const MASTERS: &[MetricDefinition] = &[
     counter("skein_service_oom_kills_total", Count, SERVICE, "Processes killed by the OOM killer since the service was created, as counted for size recommendations."),
     counter("skein_service_failures_total", Count, SERVICE, "Instances that failed permanently since this master became the leader."),
     gauge("skein_service_rollout", Truth, "service, stack, phase", "1 = a rollout is in this phase: running, awaiting_promotion or paused."),
+    gauge("skein_service_release_failing", Truth, SERVICE, "1 = the latest release fails far more requests than the previous version, or was rolled back for that reason in the last 10 minutes."),
     gauge("skein_service_rollout_age_seconds", Seconds, SERVICE, "Time since the current rollout last changed state."),
     gauge("skein_service_cpu_used_cores", Cores, SERVICE, "CPU in use by all instances."),
     gauge("skein_service_memory_working_set_bytes", Bytes, SERVICE, "Memory in use by all instances, excluding inactive file cache."),

@@ -1,6 +1,6 @@
 <!-- @component An unfinished or failed rollout, next to the output of the instance that failed last. -->
 <script lang="ts">
-  import { ReadinessState, type Service, ServiceService } from '$proto/service_pb';
+  import { ReadinessState, type Service, ServiceService, TrafficVerdict } from '$proto/service_pb';
   import { cluster } from '../api/cluster.svelte';
   import { query } from '../api/query.svelte';
   import { difference } from '../model/difference';
@@ -16,7 +16,12 @@
   const { service }: { service: Service } = $props();
 
   const readiness = $derived(service.status?.readiness);
-  const rollout = $derived(isRollingOut(service) || readiness?.reason === 'RolledBack' ? service.rollout : undefined);
+  const traffic = $derived(service.rollout?.isRollback ? undefined : service.rollout?.traffic);
+  const verdict = $derived(traffic?.verdict);
+  const isFailing = $derived(verdict === TrafficVerdict.FAILED || verdict === TrafficVerdict.DEGRADED);
+  const rollout = $derived(
+    isRollingOut(service) || isFailing || readiness?.reason === 'RolledBack' ? service.rollout : undefined,
+  );
   const history = query(ServiceService.method.listServiceGenerations, () => rollout && { service: service.id }, 2000);
   const [current, previous] = $derived(history.data?.generations ?? []);
   const instances = $derived(cluster.instancesOf(service));
@@ -67,6 +72,7 @@
           </div>
         </div>
         {#if rollout.reason && !readiness?.message.includes(rollout.reason)}<p>{rollout.reason}</p>{/if}
+        {#if traffic}<p class="muted">Traffic: {traffic.message}</p>{/if}
         {#if previous && current?.generation === rollout.generation}<Diff
             changes={difference(previous.spec, current?.spec)}
           />{/if}

@@ -8,7 +8,7 @@ use std::{
 use skein_common::{
     InstanceId, Timestamp,
     metric::{MetricLabels, usage::InstanceUsage},
-    service::{JobPhase, rollout::RolloutPhase},
+    service::{JobPhase, rollout::RolloutPhase, traffic::TRAFFIC_WATCH},
 };
 use skein_master_state::{
     ClusterState,
@@ -218,7 +218,11 @@ fn write_rollout(
     service: &Service,
     labels: &MetricLabels,
 ) {
-    let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress()) else { return };
+    let Some(rollout) = &service.rollout else { return };
+    let was_undone =
+        rollout.is_rollback && rollout.traffic.is_some() && facts.now < rollout.started_at + TRAFFIC_WATCH;
+    let is_failing = rollout.failing_traffic().is_some() && !service.is_stopped();
+    samples.put_bool("skein_service_release_failing", labels, is_failing || was_undone);
     let phase = match rollout.phase {
         RolloutPhase::Running => "running",
         RolloutPhase::AwaitingPromotion => "awaiting_promotion",

@@ -48,6 +48,7 @@ const FAULTS: &[Fault] = &[
     // The run never finishes.
     ("JobBlocked", |_| {}),
     ("RolloutStuck", pause_rollout),
+    ("ReleaseFailing", |w| w.force(r#"skein_service_release_failing{service="web"}"#, 1.0)),
     ("AutoscalerAtMaximum", |w| w.cluster.scale(w.service("web"), 6)),
     ("AutoscalerMetricBroken", |w| w.force(r#"skein_autoscale_metric_broken{service="web"}"#, 1.0)),
     ("PoolProviderFailing", |w| w.change_pool(|pool| pool.trouble.push('!'))),
