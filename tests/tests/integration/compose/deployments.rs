@@ -194,6 +194,33 @@ async fn logs_are_selected_by_project_service_and_instance() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn up_deploys_and_then_fails_while_the_node_of_a_database_is_lost() -> Result<()> {
+    let db = "db: { image: 'a:1', restart: always, volumes: ['rows:/rows'] }";
+    let mut shop = Shop::up("web: { image: 'a:1', restart: always }").await?;
+    let write = |shop: &Shop, image: &str| {
+        let file = format!(
+            "services: {{ {db}, web: {{ image: '{image}', restart: always }} }}\nvolumes: {{ rows: }}"
+        );
+        std::fs::write(shop.directory.path().join("compose.yaml"), file)
+    };
+    write(&shop, "a:1")?;
+    shop.succeeds("compose up -d").await?;
+    shop.cluster.add_agent(&[]).await?;
+    shop.cluster.add_agent(&[]).await?;
+    shop.cluster.stop_agent("n1").await?;
+    wait::until("db waits for its node", Duration::from_secs(30), async || {
+        let instances =
+            shop.cluster.client.instances("shop_db").await.map_err(|status| status.to_string())?;
+        wait::expect(instances.iter().any(|one| one.node_name.is_empty()), String::new)
+    })
+    .await?;
+    write(&shop, "a:2")?;
+    shop.exits("compose up -d", 1, &["shop_web updated", "shop is deployed, but shop_db is not ready"])
+        .await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_lets_a_script_finish() -> Result<()> {
     let mut shop =
         Shop::up("import: { image: 'a:1', deploy: { update_config: { monitor: 100ms } } }").await?;

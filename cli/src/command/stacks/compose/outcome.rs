@@ -44,7 +44,10 @@ pub async fn wait(
         let orphans = own.iter().filter(|one| one.deleting).map(removed).collect();
         own.retain(|one| stack.services.iter().any(|listed| listed.spec.name == name(one)));
         // As for the masters, a service that has lost its node must not block the deployment of others.
-        own.retain(|one| !is_stranded(started, one));
+        for one in own.extract_if(.., |one| is_stranded(started, one)) {
+            let cause = one.status.as_ref().map(|status| printable(&status.message)).unwrap_or_default();
+            app.terminal.print_stderr(&format!("warning: not waiting for {}: {cause}", name(&one)));
+        }
         progress::wait(app, goals(app, &own, &options.wait), &options.wait).await?;
         let limited = WaitArgs { wait_timeout: ORPHAN_LIMIT.min(options.wait.wait_timeout), ..options.wait };
         if let Err(failure) = progress::wait(app, orphans, &limited).await {
