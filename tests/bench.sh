@@ -38,6 +38,6 @@ if [ "${names[*]}" != scheduler ]; then
 fi
 if is_selected scheduler && [ "$*" != --help ]; then
     try "${CARGO:-cargo}" bench --quiet ${CI:+--locked} --no-fail-fast -p skein-master-planner --features testing \
-        --bench placement --bench planner
+        --bench placement --bench planner --bench traffic
 fi
 exit "$status"

@@ -1,0 +1,30 @@
+//! Measures in virtual time how soon a bad release is rejected, and how often a good one is.
+//!
+//! ```text
+//! cargo bench -p skein-master-planner --features testing --bench traffic
+//! ```
+
+#![allow(clippy::print_stdout)] // it measures
+
+use std::time::Duration;
+
+use skein_master_planner::traffic::model::{ModelDice, ModeledRelease};
+
+const BAD_RELEASES: usize = 1_000;
+const GOOD_RELEASES: usize = 20_000;
+
+fn main() {
+    let dice = &mut ModelDice(1);
+    let rejected = (0..GOOD_RELEASES).filter_map(|_| ModeledRelease::good(dice).rejected_after(dice)).count();
+    println!("good releases: {rejected} of {GOOD_RELEASES} rejected (target: 1 of 1000)");
+    for (name, release, target) in [
+        ("always fails, 20 requests/s", ModeledRelease::broken(), 5),
+        ("5% errors, 100 requests/s", ModeledRelease::flaky(), 30),
+    ] {
+        let mut times: Vec<_> =
+            (0..BAD_RELEASES).map(|_| release.rejected_after(dice).unwrap_or(Duration::MAX)).collect();
+        times.sort_unstable();
+        let (median, slowest) = (times[BAD_RELEASES / 2], times[BAD_RELEASES - 1]);
+        println!("{name}: rejected after {median:?}, at most {slowest:?} (target: {target} s)");
+    }
+}
