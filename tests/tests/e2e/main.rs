@@ -229,6 +229,7 @@ fn slow_project_tests() -> Vec<MachineTest> {
         projects::installer::docker_compose_runs_the_installer,
         projects::installer::the_installer_runs_and_a_dry_run_changes_nothing,
         projects::django::an_upgrade_under_load_runs_no_task_or_migration_twice,
+        projects::django::a_release_with_a_missing_column_is_rolled_back,
         projects::containers::ports_pass_to_a_run_and_to_another_project,
         projects::containers::docker_run_joins_exactly_one_network,
         projects::containers::a_kept_container_passes_every_guard_after_a_reboot,

@@ -6,6 +6,7 @@
 use anyhow::{Result, ensure};
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
+    http,
     machines::Machine,
     traffic::{Traffic, TrafficShape},
     wait,
@@ -31,6 +32,17 @@ struct ShopCheckout {
 }
 
 impl ShopCheckout {
+    async fn create(cluster: &Deployment) -> Result<Self> {
+        let skein = log_in(cluster, &["--role", "operator"]).await?;
+        let laptop = cluster.machines.add("laptop", 9).await?;
+        laptop.load_images("django").await?;
+        laptop.run("mkdir -p shop/shop/migrations").await?;
+        for (path, content) in FIRST_RELEASE {
+            laptop.write(&format!("shop/{path}"), content)?;
+        }
+        Ok(Self { laptop, skein })
+    }
+
     async fn compose(&self, arguments: &str) -> Result<String> {
         let script = format!("cd shop && {} compose {arguments}", self.skein);
         let output = self.laptop.output_within(LIMIT, &script).await?;
@@ -59,13 +71,7 @@ impl ShopCheckout {
 
 pub async fn an_upgrade_under_load_runs_no_task_or_migration_twice() -> Result<()> {
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
-    let skein = log_in(&cluster, &["--role", "operator"]).await?;
-    let shop = ShopCheckout { laptop: cluster.machines.add("laptop", 9).await?, skein };
-    shop.laptop.load_images("django").await?;
-    shop.laptop.run("mkdir -p shop/shop/migrations").await?;
-    for (path, content) in FIRST_RELEASE {
-        shop.laptop.write(&format!("shop/{path}"), content)?;
-    }
+    let shop = ShopCheckout::create(&cluster).await?;
     for command in ["build", "run --rm web migrate", "up seed", "up -d"] {
         shop.compose(command).await?;
     }
@@ -88,6 +94,49 @@ pub async fn an_upgrade_under_load_runs_no_task_or_migration_twice() -> Result<(
     let one_shots = "SELECT name FROM runs WHERE kind IN ('migration', 'seed') ORDER BY name";
     shop.wait_for_rows(one_shots, "catalog\ninitial\nnote").await?;
     ensure!(requests.failed == 0, "{requests:?}");
+    shop.compose("down --volumes").await?;
+    cluster.machines.passed();
+    Ok(())
+}
+
+const HEALTH_CHECK: &str = r#"
+services:
+  web:
+    healthcheck:
+      test: [CMD, python3, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8000/health')"]
+      interval: 5s
+      start_period: 2m
+    deploy: { update_config: { monitor: 20s } }
+"#;
+
+pub async fn a_release_with_a_missing_column_is_rolled_back() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    let shop = ShopCheckout::create(&cluster).await?;
+    shop.laptop.write("shop/compose.override.yaml", HEALTH_CHECK)?;
+    shop.laptop.run("echo 'x-skein: { availability: high }' >>shop/compose.yaml").await?;
+    for command in ["build web", "run --rm web migrate", "up -d web"] {
+        shop.compose(command).await?;
+    }
+    let addresses = cluster.published(8000).await?;
+    let traffic = Traffic::start(&addresses, TrafficShape { kept: 0, per_second: 0, fresh_per_second: 20 });
+    wait::until("the first release has served", LIMIT, async || {
+        let requests = traffic.counts();
+        wait::expect(requests.answered >= 100, || format!("{requests:?}"))
+    })
+    .await?;
+
+    // The release reads a column, but lacks the migration that adds it.
+    let view = r#"urlpatterns[0] = path("", lambda _: connection.cursor().execute("SELECT note FROM runs") or index(_))"#;
+    shop.laptop.write("shop/shop/app.py", &format!("{}{view}\n", include_str!("django/app.py")))?;
+    shop.laptop.run("echo 'RELEASE = 2' >>shop/shop/settings.py").await?;
+    let failure = shop.compose("up --build --wait web").await.err().map(|error| format!("{error:#}"));
+    let failure = failure.unwrap_or_default();
+    ensure!(failure.contains("requests failed; the previous version: "), "{failure}");
+    ensure!(traffic.stop().await.failed >= 10);
+    for _ in 0..10 {
+        let page = http::get(&addresses[0], "/").await?;
+        ensure!(page.ends_with('1'), "{page}");
+    }
     shop.compose("down --volumes").await?;
     cluster.machines.passed();
     Ok(())

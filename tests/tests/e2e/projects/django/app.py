@@ -50,4 +50,4 @@ def index(request):
     return HttpResponse(str(settings.RELEASE))
 
 
-urlpatterns = [path("", index)]
+urlpatterns = [path("", index), path("health", lambda _: HttpResponse())]
