@@ -20,6 +20,8 @@ mod reload;
 mod rules;
 mod sizing;
 mod trace;
+#[cfg(test)]
+mod traffic_tests;
 mod user;
 mod volumes;
 mod weeks;

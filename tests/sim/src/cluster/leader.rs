@@ -5,9 +5,10 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
-use skein_common::{InstanceId, NodeId, Timestamp, instance::InstanceReport};
+use skein_common::{InstanceId, NodeId, Timestamp, instance::InstanceReport, metric::load::LoadReport};
 use skein_master_autoscaler::Autoscaler;
 use skein_master_leader::{
     controller::Runner,
@@ -46,6 +47,7 @@ pub struct SimLeader {
     pub(super) contacts: RefCell<Contacts>,
     pub(super) reports: RefCell<ReportQueue>,
     pub(super) autoscaler: RefCell<Autoscaler>,
+    pub(super) traffic: RefCell<Vec<Arc<LoadReport>>>,
     pub(super) metrics: LeaderMetrics,
     pub(super) held: BTreeSet<NodeId>,
     pub(super) volumes: VolumeDriver,

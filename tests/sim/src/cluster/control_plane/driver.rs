@@ -2,10 +2,14 @@
 //!
 //! See `skein-master-leader` for the controllers, which are those of the master.
 
-use std::{cell::RefCell, collections::BTreeMap, ops::Deref, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, ops::Deref, sync::Arc, time::Duration};
 
 use skein_agent_core::EngineAction;
-use skein_common::{NodeId, Timestamp, instance::Instance, metric::usage::InstanceUsage};
+use skein_common::{
+    NodeId, Timestamp,
+    instance::Instance,
+    metric::{load::LoadReport, usage::InstanceUsage},
+};
 use skein_master_autoscaler::Autoscaler;
 use skein_master_leader::{
     controller::{LeaderTime, Runner, Signal},
@@ -280,6 +284,10 @@ impl Inputs for SimInputs<'_> {
 
     fn take_load(&self) -> Load {
         self.cluster.load(self.leader, self.now, &mut self.dice.borrow_mut())
+    }
+
+    fn take_traffic(&self) -> Vec<Arc<LoadReport>> {
+        self.leader.traffic.take()
     }
 
     fn confirm(&self, instances: &[MonitoredInstance]) -> bool {
