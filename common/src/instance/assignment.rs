@@ -64,7 +64,7 @@ pub struct Assignment {
     /// The container ports to which routes lead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub route_ports: Vec<u16>,
-    /// The ports that the service publishes or exposes, such as `80/tcp`. Empty for a one-off command or a `pre_start` step.
+    /// The ports that the service publishes or exposes, such as `80/tcp`. Empty for a run or a `pre_start` step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub declared_ports: Vec<String>,
     /// The service may scale to zero, so the agent reports the ports on which the running container listens.

@@ -179,6 +179,7 @@ fn is_known_to_agent(instance: &Instance) -> bool {
     instance.desired == DesiredState::Run
         && instance.observed.progress.phase > InstancePhase::Assigned
         && instance.resized.is_none()
+        && !instance.history.has_returned()
 }
 
 fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instance) -> Option<Assignment> {
@@ -215,7 +216,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         lineage: instance.lineage,
         never_starts: instance.never_starts,
         awaits_creation: state.awaits_creation(instance),
-        container_name: named.map(|service| service.spec.container_name(slot)),
+        container_name: named.map(|service| container_name(instance, &service.spec, slot)),
         generation: instance.generation,
         desired,
         container,
@@ -242,7 +243,11 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         awaited_ports: awaited_ports(state, instance, spec),
         must_listen: must_listen(state, instance, spec),
         route_ports: route_ports(state, instance, spec),
-        declared_ports: declared_ports(spec),
+        declared_ports: if service.is_some_and(|one| one.purpose.is_some()) {
+            Vec::new()
+        } else {
+            declared_ports(spec)
+        },
         may_sleep: service.is_some_and(|service| crate::sleep::wakes_on_request(&service.spec)),
         anonymous_volumes: state.volumes().anonymous_volumes_of(instance),
         expected_volumes: state.volumes().expected_volumes(instance),
@@ -251,6 +256,12 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         attempt: instance.observed.progress.attempt,
         known: known(instance),
     })
+}
+
+/// After `up -d`, the replica's name must lead to the new version.
+fn container_name(instance: &Instance, spec: &ServiceSpec, slot: u32) -> String {
+    let name = spec.container_name(slot);
+    if instance.reserve.is_some() { format!("{name}-previous") } else { name }
 }
 
 /// As with Docker Compose, a new container of a project does not upgrade an unpinned `latest`. Scheduled runs follow it.
@@ -276,8 +287,8 @@ fn restart_policy(state: &ClusterState, instance: &Instance, spec: &ServiceSpec)
     }
 }
 
-/// Without a check, an instance is ready as soon as its process runs. One that Skein starts under live traffic, for a
-/// move or for the autoscaler, must also listen. So must the successor of a server in a rollout.
+/// Without a check, agents wait briefly for any declared TCP port. These are the ports for which they wait longer: the
+/// instance starts under live traffic, for a move or for the autoscaler, or its service is known to listen.
 fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) -> Option<Vec<u16>> {
     if spec.container.has_readiness_check() {
         return None;
@@ -293,9 +304,9 @@ fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) 
     if is_move || is_scaled || takes_over {
         return Some(ports);
     }
-    let is_starting = instance.is_live() && instance.observed.progress.phase < InstancePhase::Ready;
-    let service = state.service(instance.service).filter(|_| is_starting && state.is_current(instance))?;
-    rollout_readiness::awaited_ports(state, service)
+    let service = state.service(instance.service).filter(|_| instance.is_live())?;
+    let is_known = service.lifecycle.has_served && !ports.is_empty();
+    rollout_readiness::awaited_ports(state, service, instance).or(is_known.then_some(ports))
 }
 
 /// High availability promises that a broken release leaves the old one serving. In a move, the version has already run.
@@ -318,8 +329,7 @@ fn route_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) ->
 }
 
 fn declared_ports(spec: &ServiceSpec) -> Vec<String> {
-    let ports = spec.ports.iter().filter(|_| spec.is_in_project());
-    ports.map(|port| format!("{}/{}", port.container_port, port.protocol)).collect()
+    spec.ports.iter().map(|port| format!("{}/{}", port.container_port, port.protocol)).collect()
 }
 
 fn known(instance: &Instance) -> ReportedFacts {
@@ -335,9 +345,11 @@ fn known(instance: &Instance) -> ReportedFacts {
 /// The desired state that is sent to the agent.
 ///
 /// A terminated instance is sent as stopped even if it should run, because an agent that lost its checkpoint does not
-/// know that it terminated. An instance that should stop keeps running until no balancer sends it requests.
+/// know that it terminated. An instance that should stop keeps running until no balancer sends it requests,
+/// and while it is warm.
 fn effective(instance: &Instance, drains: &ConnectionDrains) -> DesiredState {
     match instance.desired {
+        DesiredState::Stop if instance.is_warm() => DesiredState::Run,
         DesiredState::Stop | DesiredState::Remove if !drains.may_stop(instance) => DesiredState::Run,
         DesiredState::Run if instance.observed.progress.phase.is_terminal() => DesiredState::Stop,
         desired => desired,
