@@ -44,6 +44,12 @@ pub fn readiness_counts_after(state: &ClusterState, service: &Service) -> Option
     if spec.container.has_readiness_check() {
         return Some(Revision::default());
     }
+    // A predecessor that is kept for a rollback reports its ports late. The successors of a known server must listen anyway.
+    let is_known =
+        service.lifecycle.has_served && spec.ports.iter().any(|port| port.protocol == Protocol::Tcp);
+    if is_known && state.instances_of(service.id).take(MAX_INSPECTED).any(|one| one.reserve.is_some()) {
+        return Some(Revision::default());
+    }
     // With `start-first`, further batches can start before the first predecessor has stopped. They need not listen.
     let (ports, reported) = listened(state, service)?;
     (!ports.is_empty() || spec.ports.is_empty()).then_some(reported)

@@ -128,6 +128,20 @@ fn a_worker_stops_immediately_and_so_does_a_server_during_an_upgrade() {
 }
 
 #[test]
+fn later_batches_do_not_wait_for_the_warm_instances() {
+    let Release { mut cluster, id, new, .. } = Release::of(server(4));
+    cluster.report_change(new, |observed| observed.has_served = true);
+    cluster.pass(DEFAULT_MONITOR);
+    for _ in 0..3 {
+        cluster.plan_out();
+        let next = cluster.live(id).iter().find(|one| !one.is_ready()).unwrap().id;
+        cluster.report(next, InstancePhase::Ready);
+    }
+    cluster.plan_out();
+    assert_eq!(cluster.state.instances_of(id).filter(|one| one.is_warm()).count(), 3);
+}
+
+#[test]
 fn a_stale_plan_cannot_return_a_released_instance() {
     let mut release = Release::of(server(1));
     release.cluster.pass(DEFAULT_MONITOR);
