@@ -11708,7 +11708,7 @@ pub struct Observed {
     /// Set while the container of a Compose project is running.
     #[prost(message, optional, tag = "30")]
     pub process: ::core::option::Option<ObservedProcess>,
-    /// An attempt has listened on a port or passed a check. Reported only for RestartPolicy.only_servers.
+    /// An attempt has listened on a port or passed a check. Reported only while the masters need that evidence.
     #[prost(bool, tag = "31")]
     pub has_served: bool,
     /// Whether the agent has seen the container still running a second after its start. Set only for a running container
@@ -15014,7 +15014,8 @@ pub struct Assignment {
     /// The container ports to which routes lead. The agent reports if the container does not listen on one.
     #[prost(uint32, repeated, tag = "68")]
     pub route_ports: ::prost::alloc::vec::Vec<u32>,
-    /// The ports that a project's service publishes or exposes, such as `80/tcp`.
+    /// The ports that the service publishes or exposes, such as `80/tcp`. Without a check or awaits_listener, the agent
+    /// waits briefly for a listener on one of the TCP ports.
     #[prost(string, repeated, tag = "97")]
     pub declared_ports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The service may scale to zero, so the agent reports the ports on which the running container listens.
