@@ -39,8 +39,8 @@ use crate::{
 
 type ReplicaKey = (ServiceId, Slot);
 
-/// A rejected replica tries one more node after each backoff. After this many, the planner forgets the first rejections,
-/// and returns to those nodes.
+/// A rejected replica tries one more node after each backoff. After this many, the planner forgets the first
+/// rejections, and returns to those nodes.
 const MAX_BACKOFFS: usize = 6;
 
 /// What happens to a running replica.

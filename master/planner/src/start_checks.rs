@@ -18,9 +18,9 @@ use skein_common::{
     node::{Liveness, Node},
     service::{MountKind, PortPublishing, Protocol, PullPolicy, ServiceSpec},
 };
-use skein_master_state::{ClusterState, state::Service};
+use skein_master_state::{ClusterState, state::Service, storage::mirrors::protocol::Support};
 
-use crate::{mirrors::nodes::SupportSurvey, volume_move::services_with_data};
+use crate::volume_move::services_with_data;
 
 /// What containers need from a node, besides capacity.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -150,7 +150,12 @@ impl StartSurvey {
     }
 
     /// Marks the nodes that could not start all users of a replicated volume as unsuitable for a copy.
-    pub fn exclude_from(&self, survey: &mut SupportSurvey, state: &ClusterState, users: &[&Service]) {
+    pub fn exclude_from(
+        &self,
+        survey: &mut BTreeMap<NodeId, Support>,
+        state: &ClusterState,
+        users: &[&Service],
+    ) {
         for (node, support) in survey.iter_mut().filter(|(_, support)| support.problem.is_empty()) {
             let problem = users.iter().find_map(|user| {
                 let cause = self.obstacle(state, &user.spec, *node)?;

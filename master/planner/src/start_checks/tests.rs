@@ -3,7 +3,6 @@
 use skein_common::image::{BlobDigest, ImageBlob, ImageManifest, ImageSpec};
 use skein_master_state::{
     CommandKind, FeatureLevel,
-    storage::mirrors::protocol::Support,
     testing::{node, publishing, with_image},
     workloads::images::ImageCommand,
 };
