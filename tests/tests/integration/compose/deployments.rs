@@ -199,7 +199,7 @@ async fn up_deploys_and_then_fails_while_the_node_of_a_database_is_lost() -> Res
     let mut shop = Shop::up("web: { image: 'a:1', restart: always }").await?;
     let write = |shop: &Shop, image: &str| {
         let file = format!(
-            "services: {{ {db}, web: {{ image: '{image}', restart: always }} }}\nvolumes: {{ rows: }}"
+            "services: {{ {db}, web: {{ image: '{image}', restart: always }} }}\nvolumes: {{ rows: {{}} }}"
         );
         std::fs::write(shop.directory.path().join("compose.yaml"), file)
     };
