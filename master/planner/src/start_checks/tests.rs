@@ -1,10 +1,10 @@
 //! Tests of what keeps a service from starting on a node.
 
-use skein_common::image::{BlobDigest, ImageBlob, ImageManifest, ImageSpec};
+use skein_common::image::{BlobDigest, ImageBlob, ImageManifest};
 use skein_master_state::{
     CommandKind, FeatureLevel,
     testing::{node, publishing, with_image},
-    workloads::images::ImageCommand,
+    workloads::images::{ImageCommand, ImageSpec},
 };
 
 use super::*;
