@@ -32,9 +32,11 @@ pub mod reboots;
 pub mod scheduler;
 pub mod service_rollback;
 pub mod spec_warnings;
+pub mod start_checks;
 pub mod storage_admission;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod traffic;
 pub mod volume_backups;
 pub mod volume_move;
 pub mod volume_tasks;

@@ -47,6 +47,7 @@ pub use self::{
     operations::OperationKey,
     restore::{sharers, target_volumes},
 };
+use crate::start_checks::StartSurvey;
 
 /// How often a step is sent to an agent whose connection is lost each time.
 const ATTEMPTS: u32 = 3;
@@ -68,6 +69,8 @@ pub struct VolumePlanner {
     pub agents: BTreeSet<NodeId>,
     /// The tasks for which this leader is waiting on an agent.
     pub calls: BTreeSet<VolumeTaskId>,
+    /// What the nodes lack for the services whose data may move now.
+    pub starts: Arc<StartSurvey>,
     pub now: Timestamp,
 }
 
@@ -192,6 +195,9 @@ impl VolumePlanner {
     }
 
     fn advance(&self, task: &VolumeTask) -> Option<Transition> {
+        if let (TaskStep::Starting, VolumeWork::Move(work)) = (task.step, &task.work) {
+            return self.follow_start(task, work);
+        }
         if let Some(end) = self.interrupt(task) {
             return Some(end);
         }
@@ -351,6 +357,7 @@ impl VolumePlanner {
                 }
                 self.abort_restore(&failed, restore, unchanged)
             }
+            (VolumeWork::Move(_), TaskStep::Starting) => Vec::new(),
             (VolumeWork::Move(work), _) => {
                 failed.work = VolumeWork::Move(self.with_pause(task, work));
                 self.resume_on_source(task, work, unchanged)
@@ -432,6 +439,7 @@ impl VolumePlanner {
                 let timeout = task.work.replica().and_then(|(id, _)| self.policy(id)?.timeout);
                 timeout.unwrap_or(BackupPolicy::MAX_TIMEOUT)
             }
+            TaskStep::Starting if matches!(task.work, VolumeWork::Move(_)) => moves::READY_WITHIN,
             TaskStep::Starting => Duration::from_hours(1),
             TaskStep::Deleting | TaskStep::Verifying => Duration::from_hours(12),
             TaskStep::Queued | TaskStep::Copying | TaskStep::Writing | TaskStep::Loading => {

@@ -14,7 +14,7 @@ use skein_proto::v1::{self, volume_task::Task};
 
 use super::{
     LeaderVolumes, VolumeError,
-    agent_task::{AgentTask, OnProgress},
+    agent_task::{AgentTask, OnProgress, StallDetector},
     locations::home_volumes,
 };
 
@@ -35,10 +35,14 @@ impl LeaderVolumes {
         let parked = self.moves.lock().remove(&task.id);
         if task.step == TaskStep::Copying {
             drop(parked);
-            self.pull_images(task, work).await?;
+            self.prepare_destination(task, work).await?;
         } else if let Some(mut streams) = parked {
             streams.source.send(v1::ServeVolumeTaskResponse { stopped: true, ..Default::default() }).await;
-            return streams.relay(on_progress).await;
+            let (detector, node) = (StallDetector::default(), streams.destination.node.clone());
+            return tokio::select! {
+                done = streams.relay(on_progress, &detector) => done,
+                error = detector.stalled(node) => Err(error),
+            };
         }
         // With the user's consent, a service that has only host paths moves without them.
         if work.volumes.is_empty() {
@@ -53,29 +57,21 @@ impl LeaderVolumes {
             .open_end(work.from, Task::SendVolumes(v1::SendVolumes { volumes }), work, MirrorPhase::Leaving)
             .await?;
         let mut streams = MoveStreams { source, destination };
-        let caught_up = streams.relay(on_progress).await?;
+        let caught_up = streams.relay(on_progress, &StallDetector::default()).await?;
         self.moves.lock().insert(task.id, streams);
         Ok(caught_up)
     }
 
-    /// Otherwise the outage would include the pulls, and a missing image would prolong it indefinitely.
-    async fn pull_images(&self, task: &VolumeTask, work: &MoveWork) -> Result<(), VolumeError> {
+    /// Otherwise the outage would include the pulls, and something that the node lacks would prolong it indefinitely.
+    async fn prepare_destination(&self, task: &VolumeTask, work: &MoveWork) -> Result<(), VolumeError> {
         let planner = self.planner();
         let mut wanted: Vec<_> =
             work.replicas.iter().filter(|one| planner.is_wanted(**one)).map(|(id, _)| *id).collect();
         wanted.dedup();
+        let services: Vec<_> =
+            wanted.into_iter().filter_map(|id| planner.state.service(id)).map(AsRef::as_ref).collect();
         self.reach(&[task.node]).await?;
-        for service in wanted.into_iter().filter_map(|id| planner.state.service(id)) {
-            self.holders.images.pull_with_retries(task.node, &service.spec.container).await.map_err(
-                |error| {
-                    VolumeError::Rejected(format!(
-                        "{} could not start on the new node: {error}",
-                        service.spec.name
-                    ))
-                },
-            )?;
-        }
-        Ok(())
+        self.prepare_start(&services, task.node).await
     }
 
     /// In a conversion, this end uses the mirror's directories only if the volumes are in the phase `on_mirror`.
@@ -100,12 +96,18 @@ impl LeaderVolumes {
 
 impl MoveStreams {
     /// Returns when the destination has caught up, or has completed its copy.
-    async fn relay(&mut self, on_progress: OnProgress<'_>) -> Result<v1::VolumeTaskResult, VolumeError> {
+    async fn relay(
+        &mut self,
+        on_progress: OnProgress<'_>,
+        detector: &StallDetector,
+    ) -> Result<v1::VolumeTaskResult, VolumeError> {
         let Self { source, destination } = self;
         let orders = destination.orders.clone();
         let forward = async {
             loop {
-                let v1::ServeVolumeTaskRequest { data, progress, result, .. } = source.next().await?;
+                let message = source.next().await?;
+                detector.observe(&message);
+                let v1::ServeVolumeTaskRequest { data, progress, result, .. } = message;
                 progress.into_iter().for_each(on_progress);
                 if result.is_some() {
                     return std::future::pending().await;

@@ -1,8 +1,8 @@
 //! Decides what the readiness of a rollout's instances proves.
 //!
-//! Without a check, an instance is ready as soon as its process runs. A rollout that continued immediately could then
-//! replace every replica of a server before the first one listens. Agents therefore report the ports on which a
-//! container listened when they stopped it, and its successors must listen too.
+//! A server need not declare its port, and may be slow to open it. A rollout that continued immediately could then
+//! replace every replica before the first one listens. Agents therefore report the ports on which a container listened
+//! when they stopped it, and its successors must listen too.
 //!
 //! Invariant: without such a report, nothing is assumed, and the rollout monitors each batch.
 
@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     Revision,
-    instance::{DesiredState, STARTUP_PERIOD},
+    instance::{DesiredState, Instance, InstancePhase, STARTUP_PERIOD},
     service::{Protocol, ServiceSpec, UpdatePolicy, rollout::RolloutPhase},
 };
 
@@ -42,6 +42,12 @@ pub fn readiness_counts_after(state: &ClusterState, service: &Service) -> Option
         return None;
     }
     if spec.container.has_readiness_check() {
+        return Some(Revision::default());
+    }
+    // A predecessor that is kept for a rollback reports its ports late. The successors of a known server must listen anyway.
+    let is_known =
+        service.lifecycle.has_served && spec.ports.iter().any(|port| port.protocol == Protocol::Tcp);
+    if is_known && state.instances_of(service.id).take(MAX_INSPECTED).any(|one| one.reserve.is_some()) {
         return Some(Revision::default());
     }
     // With `start-first`, further batches can start before the first predecessor has stopped. They need not listen.
@@ -76,10 +82,9 @@ pub(crate) fn is_only_monitored(state: &ClusterState, service: &Service) -> bool
 /// Whether a deployment resumes a rollout that a failure has paused. Compose users repeat `up` after a failure. That is
 /// safe, and its success true, unless an instance of the new generation is still failing.
 pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
-    let has_failed = service
-        .rollout
-        .as_ref()
-        .is_some_and(|one| one.phase == RolloutPhase::Paused && !one.is_paused_by_user());
+    let has_failed = service.rollout.as_ref().is_some_and(|one| {
+        one.phase == RolloutPhase::Paused && !one.is_paused_by_user() && one.failed_traffic().is_none()
+    });
     let period = policy(service).monitoring_period().max(STARTUP_PERIOD);
     let mut new = state
         .instances_of(service.id)
@@ -98,12 +103,26 @@ pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
         })
 }
 
-/// The ports on one of which a new instance must listen to be ready; empty = any. `None` = it need not listen.
-pub(crate) fn awaited_ports(state: &ClusterState, service: &Service) -> Option<Vec<u16>> {
-    if !policy(service).has_default_monitor() {
+/// The ports on one of which the instance must listen because its predecessors did; empty = any. `None` = none did.
+pub(crate) fn awaited_ports(
+    state: &ClusterState,
+    service: &Service,
+    instance: &Instance,
+) -> Option<Vec<u16>> {
+    if !state.is_current(instance) || service.spec.networking.uses_host() {
         return None;
     }
-    let (listened, _) = listened(state, service).filter(|(ports, _)| !ports.is_empty())?;
+    let is_starting = instance.observed.progress.phase < InstancePhase::Ready;
+    let in_rollout = is_starting.then(|| listened(state, service)).flatten();
+    // A replica that was stopped for a move or a restore, or by a user.
+    let earlier = state
+        .instances_in(service.id, instance.slot)
+        .filter(|one| one.observed.progress.phase.is_terminal() && state.is_current(one));
+    let mut listened = in_rollout.map(|(ports, _)| ports).unwrap_or_default();
+    listened.extend(earlier.filter_map(|one| one.observed.listened.as_ref()).flatten());
+    if listened.is_empty() {
+        return None;
+    }
     let declared = service.spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     Some(declared.map(|port| port.container_port).filter(|port| listened.contains(port)).collect())
 }

@@ -176,6 +176,13 @@ fn of_declared(
             return done.because(ProgressState::Superseded, "Superseded", message);
         }
     }
+    // The rollout has completed, but the deployment still waits for other services.
+    if let Some(judgment) = rollout.filter(|one| !one.is_in_progress()).and_then(Rollout::failed_traffic)
+        && deployed.change != ServiceChange::Unchanged
+        && service.spec.update.failure_action != FailureAction::Continue
+    {
+        return done.because(ProgressState::Failed, "InstancesFailed", judgment.to_string());
+    }
     if let Some(message) = port_conflict(state, service) {
         return if now.since(deployment.created_at) < PORT_FREED_WITHIN {
             done.because(ProgressState::Converging, ObstacleCause::InstancesNotReady.name(), message)
@@ -426,6 +433,10 @@ fn of_ready(
     let (progress, cause) = if state.is_held_for_handover(service.id) {
         (ProgressState::Waiting, "HandingOver")
     } else if summary::stopping(state, service) > 0 {
+        let only_lingers = service.spec.update.has_default_monitor()
+            && summary::stopping(state, service) == summary::lingering(state, service)
+            && state.handovers_to(service.id).next().is_none();
+        done.startup_period = only_lingers.then_some(Duration::ZERO);
         (ProgressState::Converging, "InstancesStopping")
     } else if readiness::ready_since(state, service).is_some_and(|since| now.since(since) < period) {
         done.summary = format!("{} (monitoring for {period:?})", done.summary);

@@ -5,10 +5,11 @@
 //! notices this and plans again. No plan, however stale, can therefore violate these rules:
 //! - A slot has one live instance, and no instance is placed while another one in the slot may be running.
 //! - Reservations stay within the node's resources, and a host port is used only once.
-//! - `desired` only advances.
+//! - `desired` only advances, unless the instance is warm, so that its agent has never been told to stop it.
 //! - If part of a gang is skipped, the whole gang is skipped.
 
 mod devices;
+mod reserves;
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,7 @@ use super::{
     },
     jobs::{job, scheduled_jobs},
     networks, rebalance,
-    workloads::{rollout, service},
+    workloads::{rollout, service, traffic},
 };
 use crate::{
     command::{CommandOutcome, DesiredChange, NewInstance, PendingExplanation, Placement, Plan},
@@ -39,6 +40,7 @@ use crate::{
 
 /// Instances are stopped before new ones are created, so that one plan can both free a slot and fill it.
 pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandResult {
+    plan.reserves.iter().for_each(|(instance, change)| reserves::apply(step, *instance, *change));
     for change in &plan.desire {
         if !is_revived(step.state, plan, change.instance) {
             desire(step, change);
@@ -60,6 +62,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandRes
     plan.expire.iter().for_each(|service| job::expire(step, *service));
     plan.schedules.iter().for_each(|due| scheduled_jobs::conclude(step, due));
     plan.addresses.iter().for_each(|service| address(step, *service));
+    plan.traffic.iter().for_each(|judged| traffic::judge(step, judged));
     plan.rollouts.iter().for_each(|conclusion| rollout::conclude(step, conclusion));
     plan.handovers.iter().for_each(|ready| super::handover::complete(step, *ready));
     plan.rebalance.iter().for_each(|conclusion| rebalance::conclude(step, conclusion));
@@ -182,6 +185,7 @@ pub(super) fn insert(step: &mut ApplyContext<'_>, new: &NewInstance, desired: De
         resized: None,
         lineage: None,
         never_starts: desired != DesiredState::Run,
+        reserve: None,
         ready_since: None,
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),

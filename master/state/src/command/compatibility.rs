@@ -99,19 +99,24 @@ pub fn required_level(command: &Command) -> FeatureLevel {
 
 fn level_of_plan(plan: &Plan) -> FeatureLevel {
     let reverts = plan.rollouts.iter().any(|step| step.verdict == RolloutVerdict::Revert);
-    if reverts || !plan.kept_volumes.is_empty() { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
+    if reverts || !plan.kept_volumes.is_empty() || !plan.reserves.is_empty() || !plan.traffic.is_empty() {
+        FeatureLevel::EIGHTH
+    } else {
+        FeatureLevel::FLOOR
+    }
 }
 
 const fn level_of_work(work: &VolumeWork) -> FeatureLevel {
     match work {
         VolumeWork::Restore(restore) if restore.saves_first => FeatureLevel::EIGHTH,
+        VolumeWork::Move(work) if !work.awaited.is_empty() => FeatureLevel::EIGHTH,
         _ => FeatureLevel::FLOOR,
     }
 }
 
 fn level_of_effect(effect: &VolumeEffect) -> FeatureLevel {
     match effect {
-        VolumeEffect::Restored(_) => FeatureLevel::EIGHTH,
+        VolumeEffect::Restored(_) | VolumeEffect::MovedBack(_) => FeatureLevel::EIGHTH,
         VolumeEffect::Saved { backup, .. } if !backup.unwritten.is_empty() => FeatureLevel::EIGHTH,
         VolumeEffect::LeaveTraffic(_) | VolumeEffect::NodeRetired(_) => FeatureLevel::EIGHTH,
         VolumeEffect::Operation(operation) => level_of_operation(operation),
@@ -165,5 +170,7 @@ fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         sysctls: _, ulimits: _, logging: _, oom_score_adj: _, pull: _, options: _, removed_environment: _,
         configs: _, healthcheck: _, shm_bytes: _, no_new_privileges: _, host_access: _, attached: _,
     } = container;
-    if *spec.backup_method() == BackupMethod::Unpaused { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
+    let ignores_traffic = spec.rollback.iter().chain([&spec.update]).any(|policy| policy.ignores_traffic);
+    let is_unpaused = *spec.backup_method() == BackupMethod::Unpaused;
+    if is_unpaused || ignores_traffic { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
 }
