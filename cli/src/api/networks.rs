@@ -43,6 +43,14 @@ impl ApiClient {
         config.and_then(|config| config.mode().into()).ok_or_else(|| missing("network mode"))
     }
 
+    /// Whether all traffic between instances on different nodes is encrypted.
+    pub async fn encrypts_networks(&self) -> Result<bool, Failure> {
+        let config = self.cluster_config().await?.effective.and_then(|config| config.networking);
+        Ok(config.is_some_and(|config| {
+            config.mode() == v1::NetworkMode::Routed && config.encryption == Some(true)
+        }))
+    }
+
     pub async fn set_network_mode(&self, mode: NetworkMode, validate_only: bool) -> Result<(), Failure> {
         let networking =
             v1::NetworkingConfig { mode: v1::NetworkMode::from(mode).into(), ..Default::default() };

@@ -136,7 +136,7 @@ pub fn read(
         depends_on,
         restarts_with: section
             .get("depends_on")
-            .map(|field| depends_on::restarting(&field, around.files.variables.is_project, report))
+            .map(|field| depends_on::restarting(&field, around.files.variables.is_project))
             .unwrap_or_default(),
         roles,
         bound_ports,

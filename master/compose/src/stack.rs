@@ -3,6 +3,7 @@
 mod data_groups;
 pub(crate) mod deployed;
 mod docker_socket;
+mod encrypted_networks;
 mod export;
 mod fixed_addresses;
 pub mod foreign_labels;

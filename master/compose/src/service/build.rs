@@ -5,7 +5,7 @@
 
 use skein_common::{image::name_component, service::image_reference_error};
 
-use super::environment::FileContext;
+use super::{environment::FileContext, process};
 use crate::{
     diagnostic::{DiagnosticReport, Severity},
     field::{Field, Section},
@@ -42,7 +42,7 @@ pub const KEYS: KeyTable = &[
     ("ssh", Read),
     ("tags", Read),
     ("target", Read),
-    ("ulimits", Refused(OWN_BUILD)),
+    ("ulimits", Read),
 ];
 
 /// Keys whose values are passed on unchanged.
@@ -149,6 +149,8 @@ fn long_syntax(section: &Section<'_>, files: &FileContext<'_>, report: &mut Diag
         let values = each(section, key).into_iter().filter_map(|item| item.text(report));
         options.extend(values.map(|value| format!("--{option}={value}")));
     }
+    let limits = section.get("ulimits").map(|field| process::ulimits(&field, report)).unwrap_or_default();
+    options.extend(limits.iter().map(|one| format!("--ulimit={}={}:{}", one.name, one.soft, one.hard)));
     for (key, option) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
         if section.get(key).and_then(|field| field.boolean(report)) == Some(true) {
             options.push(option.to_owned());

@@ -80,18 +80,11 @@ pub fn optional(field: &Field<'_>, names: &ServiceNameResolver<'_>) -> Vec<Strin
     optional.map(|(name, _)| names.full(name)).collect()
 }
 
-/// The names in the file of the dependencies with `restart: true`.
-pub fn restarting(field: &Field<'_>, is_project: bool, report: &mut DiagnosticReport) -> Vec<String> {
-    let Some(section) = field.map() else { return Vec::new() };
-    let restarting = section.all().filter_map(|(name, field)| {
-        let restart = field.map()?.get("restart")?;
-        let restarts = field.node.flag("restart") == Some(true);
-        if restarts && !is_project {
-            restart.error(report, "not supported in a stack: remove it, or deploy with skein compose up");
-        }
-        restarts.then(|| name.to_owned())
-    });
-    restarting.collect()
+/// The names in the file of the dependencies with `restart: true`, which has no effect in a stack.
+pub fn restarting(field: &Field<'_>, is_project: bool) -> Vec<String> {
+    let Some(section) = field.map().filter(|_| is_project) else { return Vec::new() };
+    let restarting = section.all().filter(|(_, field)| field.node.flag("restart") == Some(true));
+    restarting.map(|(name, _)| name.to_owned()).collect()
 }
 
 /// `docker stack deploy` ignores the order, so its files may depend on services that do not exist.

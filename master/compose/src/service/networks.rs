@@ -14,8 +14,8 @@ use crate::{
 };
 
 const DRIVERS: [&str; 2] = ["overlay", "bridge"];
-/// They only tune an interface that Skein does not create. Other options can restrict or encrypt traffic.
-const INERT_OPTIONS: [&str; 2] = ["com.docker.network.driver.mtu", "com.docker.network.bridge.name"];
+/// The driver option that `stack/encrypted_networks.rs` checks. As in Docker, its value does not matter.
+pub const ENCRYPTED: &str = "encrypted";
 const DEFAULT: &str = "default";
 
 #[derive(Debug, Default)]
@@ -70,9 +70,13 @@ fn definition(
         );
     }
     let options = section.get("driver_opts").and_then(|field| field.free_section(report));
-    for (_, option) in options.iter().flat_map(Section::all).filter(|(name, _)| !INERT_OPTIONS.contains(name))
-    {
-        option.error(report, "not supported: remove it; the cluster's networking settings, such as networking.encryption, apply to all networks");
+    for (name, option) in options.iter().flat_map(Section::all) {
+        if name != ENCRYPTED && !is_inert_option(name, option.node.as_str().unwrap_or_default()) {
+            option.error(
+                report,
+                "not supported: remove it; the cluster's networking settings apply to all networks",
+            );
+        }
     }
     if let Some(field) = section.get("enable_ipv4")
         && field.boolean(report) == Some(false)
@@ -88,6 +92,17 @@ fn definition(
     let name = name.and_then(|field| field.text(report)).filter(|name| !name.is_empty());
     let name = name.unwrap_or_else(|| if external { key.to_owned() } else { plain(stack, key).name });
     NetworkAttachment { name, aliases: Vec::new(), internal, external }
+}
+
+/// Whether a driver option has Docker's default value, or only tunes an interface that Skein does not create.
+fn is_inert_option(name: &str, value: &str) -> bool {
+    matches!(
+        (name.strip_prefix("com.docker.network.").unwrap_or_default(), value),
+        ("driver.mtu" | "bridge.name" | "driver.overlay.vxlanid_list", _)
+            | ("bridge.enable_icc" | "bridge.enable_ip_masquerade", "true")
+            | ("bridge.default_bridge" | "enable_ipv6", "false")
+            | ("bridge.host_binding_ipv4", "0.0.0.0")
+    )
 }
 
 fn reject_none(key: &str, network: &NetworkAttachment, field: &Field<'_>, report: &mut DiagnosticReport) {

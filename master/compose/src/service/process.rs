@@ -125,7 +125,7 @@ fn pull_policy(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<PullP
 }
 
 /// `nofile: 1024`, or `nofile: { soft: 1024, hard: 2048 }`.
-fn ulimits(field: &Field<'_>, report: &mut DiagnosticReport) -> Vec<Ulimit> {
+pub(super) fn ulimits(field: &Field<'_>, report: &mut DiagnosticReport) -> Vec<Ulimit> {
     let Some(section) = field.free_section(report) else { return Vec::new() };
     let mut found = Vec::new();
     for (name, field) in section.all() {

@@ -47,6 +47,8 @@ pub struct DeploymentFacts {
     pub node_roles: Vec<Option<String>>,
     /// The port numbers of all services in the cluster.
     pub used_ports: BTreeSet<u16>,
+    /// The cluster is routed, and encrypts the traffic between its nodes.
+    pub is_encrypted: bool,
 }
 
 /// The [`DeploymentFacts`] that can affect a stack. The others may have any value, which saves a client one call each.
@@ -54,6 +56,7 @@ pub struct DeploymentFacts {
 pub struct RequiredFacts {
     pub node_roles: bool,
     pub used_ports: bool,
+    pub is_encrypted: bool,
 }
 
 impl Stack {
@@ -61,23 +64,26 @@ impl Stack {
         RequiredFacts {
             node_roles: self.has_role_constraints() || self.mounts_docker_socket(),
             used_ports: self.services.iter().any(|one| !one.unnumbered_ports.is_empty()),
+            is_encrypted: !self.encryption_options().is_empty(),
         }
     }
 
     /// Adapts the specs to the cluster. Appends to `warnings` even if it fails.
     ///
     /// # Errors
-    /// When a service refers to a fixed address, or `volumes_from` would mount an empty volume.
+    /// When a service refers to a fixed address, a network would lack its encryption, or `volumes_from`
+    /// would mount an empty volume.
     pub fn adapt(
         &mut self,
         facts: &DeploymentFacts,
         warnings: &mut Vec<Diagnostic>,
     ) -> Result<(), Vec<Diagnostic>> {
-        let DeploymentFacts { deployed, node_roles, used_ports } = facts;
+        let DeploymentFacts { deployed, node_roles, used_ports, is_encrypted } = facts;
         warnings
             .extend(self.drop_unmatched_roles(RoleCounts::count(node_roles.iter().map(Option::as_deref))));
         warnings.extend(self.docker_socket_warnings(node_roles.len()));
         self.check_fixed_addresses()?;
+        self.check_encryption(*is_encrypted)?;
         self.check_volumes_from(deployed)?;
         warnings.extend(self.limit_ports());
         self.choose_ports(deployed, used_ports);

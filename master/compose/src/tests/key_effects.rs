@@ -21,7 +21,7 @@ enum Outcome {
 /// The part of the file, as in [`PARTS`]; the keys of the service `web` and of the top level, with `@` in that part; the
 /// entries that are there unless a case replaces them; and the cases.
 ///
-/// A case is applied, unless it starts with `!` (rejected) or `~` (no effect). A following `+` limits that mark to stacks.
+/// A case is applied, unless it starts with `!` (rejected) or `~` (no effect). `~+` has no effect only in stacks.
 /// A key that is always rejected needs no case.
 type Group = (&'static str, &'static str, &'static str, &'static str, &'static str);
 
@@ -65,7 +65,7 @@ const GROUPS: &[Group] = &[
         "additional_contexts: { a: /b }; args: { A: b }; cache_from: [x]; cache_to: [x]; context: /other; dockerfile: x
          dockerfile_inline: x; extra_hosts: [a=192.0.2.1]; labels: { a: b }; network: none; no_cache: true
          platforms: [linux/arm64]; pull: true; secrets: [s]; shm_size: 1m; ssh: [default]; tags: [x]; target: x
-         ~ isolation: default; ~ provenance: true; ~ sbom: true"),
+         ulimits: { nofile: 100 }; ~ isolation: default; ~ provenance: true; ~ sbom: true"),
     ("deploy.", "deploy: { @ }", "", "",
         "endpoint_mode: dnsrr; labels: { a: b }; mode: global; placement: { max_replicas_per_node: 1 }; replicas: 2
          resources: { limits: { memory: 64m } }; restart_policy: { condition: none }; rollback_config: { delay: 1s }
@@ -82,7 +82,7 @@ const GROUPS: &[Group] = &[
         "condition: on-failure; delay: 3s; max_attempts: 2; window: 1m"),
     ("deploy.update_config.", "deploy: { update_config: { @ } }", "", "", UPDATE),
     ("deploy.rollback_config.", "deploy: { rollback_config: { @ } }", "", "", UPDATE),
-    ("depends_on.NAME.", "depends_on: { db: { @ } }", "", "", "condition: service_healthy; required: false; !+ restart: true"),
+    ("depends_on.NAME.", "depends_on: { db: { @ } }", "", "", "condition: service_healthy; required: false; ~+ restart: true"),
     ("develop.", "develop: { @ }", "", "", "~+ watch: [{ action: rebuild, path: /src }]"),
     ("develop.watch[].", "develop: { watch: [{ @ }] }", "", "action: sync+exec; path: /src; target: /t; exec: { command: x }",
         "~+ action: rebuild; ~+ exec: { command: y }; ~+ ignore: x; ~+ include: x; ~+ initial_sync: true; ~+ path: /other
@@ -131,6 +131,9 @@ const GROUPS: &[Group] = &[
          ~ driver: overlay; ! driver: macvlan; ~ enable_ipv4: true; ! enable_ipv4: false
          ~ driver_opts: { com.docker.network.driver.mtu: 1400 }; ! driver_opts: { encrypted: '' }
          ! driver_opts: { com.docker.network.bridge.host_binding_ipv4: 127.0.0.1 }
+         ~ driver_opts: { com.docker.network.bridge.host_binding_ipv4: 0.0.0.0 }
+         ~ driver_opts: { com.docker.network.bridge.enable_icc: 'true' }
+         ! driver_opts: { com.docker.network.bridge.enable_icc: 'false' }
          ~ ipam: { config: [{ subnet: 172.29.0.0/16 }] }; ! ipam: { config: [{ subnet: 172.28.0.0/16 }] }"),
     ("volumes.NAME.", "volumes: ['v:/t']", "volumes: { v: { @ } }", "",
         "driver: x; driver_opts: { type: tmpfs }; external: true; labels: { a: b }; name: m"),
@@ -197,7 +200,6 @@ fn parse(case: &str) -> (&str, [Outcome; 2]) {
     match case.split_once(' ') {
         Some(("!", entry)) => (entry, [Rejected, Rejected]),
         Some(("~", entry)) => (entry, [NoEffect, NoEffect]),
-        Some(("!+", entry)) => (entry, [Rejected, Applied]),
         Some(("~+", entry)) => (entry, [NoEffect, Applied]),
         _ => (case, [Applied, Applied]),
     }

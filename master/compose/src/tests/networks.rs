@@ -1,6 +1,22 @@
 //! Tests of networks and of the keys that choose a connection's path.
 
 use super::*;
+use crate::stack::preparation::DeploymentFacts;
+
+#[test]
+fn an_encrypted_network_needs_a_cluster_that_encrypts() {
+    for value in ["''", "'true'", ""] {
+        let declared = format!("networks: {{ n: {{ driver_opts: {{ encrypted: {value} }} }} }}\n");
+        let mut stack = stack(&format!("{}{declared}", web("networks: [n]")));
+        assert!(stack.required_facts().is_encrypted, "{value}");
+        let accepted = [false, true].map(|is_encrypted| {
+            stack
+                .adapt(&DeploymentFacts { is_encrypted, ..DeploymentFacts::default() }, &mut Vec::new())
+                .is_ok()
+        });
+        assert_eq!(accepted, [false, true], "{value}");
+    }
+}
 
 /// Returns the networks of a service as `name flags aliases`, with `S` for the stack.
 fn joined(body: &str, declared: &str) -> String {

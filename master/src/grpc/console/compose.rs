@@ -5,7 +5,7 @@
 use std::{io, mem, path::Path, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skein_common::placement::constraint::ROLE_LABEL;
+use skein_common::{cluster::NetworkMode, placement::constraint::ROLE_LABEL};
 use skein_compose::{
     ComposeInput, ComposeSource, Diagnostic, MissingFiles, ProjectPath, Severity, Stack, StackService,
     input::encoding,
@@ -220,6 +220,8 @@ fn deployment_facts(state: &ClusterState, stack: &str) -> DeploymentFacts {
     DeploymentFacts {
         deployed: own.map(|one| (one.spec.name.clone(), one.spec.as_ref().clone())).collect(),
         node_roles: roles.collect(),
+        is_encrypted: state.network_mode() == NetworkMode::Routed
+            && state.settings().config.networking.encryption(),
         used_ports: free_ports::used_by(state.services().map(|one| &*one.spec)),
     }
 }

@@ -76,6 +76,7 @@ where
             deployed: images::deployed_specs(&self.prepared.known),
             node_roles: nodes.iter().map(role).collect(),
             used_ports: if required.used_ports { used_ports(app).await? } else { BTreeSet::new() },
+            is_encrypted: required.is_encrypted && app.api.encrypts_networks().await?,
         };
         let mut warnings = Vec::new();
         let result = stack.adapt(&facts, &mut warnings);

@@ -123,6 +123,7 @@ impl SimCluster {
         let facts = DeploymentFacts {
             deployed: deployed.map(|one| (one.spec.name.clone(), ServiceSpec::clone(&one.spec))).collect(),
             node_roles: Vec::new(),
+            is_encrypted: false,
             used_ports: free_ports::used_by(state.services().map(|one| &*one.spec)),
         };
         let prepared =
