@@ -25,7 +25,7 @@ use crate::{
     api::ApiClient,
     connection::ClientCredentials,
     failure::Failure,
-    host::{checks, unit::Installation},
+    host::{checks, ranges::RangeArgs, unit::Installation},
     masters::FailoverClient,
     progress::poll::Poller,
     target::contexts::{self, ClusterContext},
@@ -282,6 +282,10 @@ pub async fn up(
     if role == MachineRole::Master && master.running().is_none() {
         master.start(&master_arguments(address, &folder, &socket))?;
     }
+    let api = local_api(&local);
+    if role == MachineRole::Master && checks::is_root() && !folder.join(MEMBERSHIP).exists() {
+        Box::pin(settle_ranges(&api, &master, terminal)).await?;
+    }
     if agent.running().is_none() {
         let join = args.join.as_ref().unwrap_or(&local);
         agent.start(&agent_arguments(address.ip(), &folder, join))?;
@@ -289,16 +293,10 @@ pub async fn up(
     if role == MachineRole::Node {
         return Ok(terminal.print_line("this machine has joined the cluster as a node: see skein node ls")?);
     }
-    let api = ApiClient::new(
-        FailoverClient::new(
-            vec![local.clone()],
-            ClientCredentials::default(),
-            READY_WITHIN,
-            Box::new(|_| {}),
-        ),
-        false,
-    );
-    wait(&api, &[&master, &agent]).await?;
+    let is_ready = async || {
+        api.nodes().await.is_ok_and(|nodes| nodes.iter().any(|node| node.liveness() == Liveness::Ready))
+    };
+    wait(&[&master, &agent], is_ready).await?;
     let path = contexts::path(environment);
     let mut contexts = contexts::load(&path)?;
     contexts.log_in(Some(CONTEXT), ClusterContext { masters: vec![local], ..ClusterContext::default() });
@@ -315,15 +313,34 @@ pub async fn up(
     Ok(())
 }
 
-/// Waits until a node is ready. A daemon that has exited is reported immediately.
-async fn wait(api: &ApiClient, daemons: &[&Daemon<'_>]) -> Result<(), Failure> {
+fn local_api(address: &str) -> ApiClient {
+    let masters = vec![address.to_owned()];
+    ApiClient::new(
+        FailoverClient::new(masters, ClientCredentials::default(), READY_WITHIN, Box::new(|_| {})),
+        false,
+    )
+}
+
+/// Gives a new cluster address ranges that this machine does not use, before its agent routes them.
+async fn settle_ranges(api: &ApiClient, master: &Daemon<'_>, terminal: &Terminal) -> Result<(), Failure> {
+    let ranges = RangeArgs::default().choose().map_err(|_| {
+        Failure::Usage(
+            "found no free private address range\nnext: skein down, then install the package and choose ranges with skein init"
+                .to_owned(),
+        )
+    })?;
+    wait(&[master], async || api.status().await.is_ok_and(|status| !status.cluster_id.is_empty())).await?;
+    ranges.apply(api, terminal).await
+}
+
+/// Waits until the daemons are ready. One that has exited is reported immediately.
+async fn wait(daemons: &[&Daemon<'_>], is_ready: impl AsyncFn() -> bool) -> Result<(), Failure> {
     let poller = Poller::start(LOOK_EVERY, READY_WITHIN);
     loop {
         if let Some(ended) = daemons.iter().find(|daemon| daemon.running().is_none()) {
             return Err(Failure::Failed(format!("{}: {}", ended.program, ended.last_log_line())));
         }
-        let nodes = api.nodes().await;
-        if nodes.as_ref().is_ok_and(|nodes| nodes.iter().any(|node| node.liveness() == Liveness::Ready)) {
+        if is_ready().await {
             return Ok(());
         }
         if !poller.again().await {

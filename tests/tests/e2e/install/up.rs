@@ -6,8 +6,10 @@ use skein_tests::machines::{MachineSet, manual::ManualPage};
 pub async fn up_starts_a_secured_cluster_and_down_stops_it() -> Result<()> {
     let machine = MachineSet::new()?.add("laptop", 1).await?;
     let skein = async |arguments: &str| machine.run(&format!("skein {arguments} 2>&1")).await;
+    machine.run("ip address add 10.248.0.1/24 dev lo").await?;
     let output = machine.run("SKEIN_AGENT_DOCKER_HOST=unix:///tmp/missing skein up --port 7090 2>&1").await?;
     ensure!(output.contains("Docker at unix:///tmp/missing"), "{output}");
+    ensure!(output.contains("for instances, because 10.248.0.0/14 overlaps"), "{output}");
     skein("down").await?;
     for _ in 0..2 {
         // The second time, everything is already running.
