@@ -11,7 +11,10 @@ use crate::{
     command::{
         self, Command,
         access::{context, login},
-        administration::cluster::{ClusterCommand, create},
+        administration::{
+            cluster::{ClusterCommand, create},
+            recovery::RecoverySubcommand,
+        },
         completions, manual,
         monitoring::simulate,
         setup::{doctor, init, join, leave, up},
@@ -251,6 +254,11 @@ fn connect(
         Command::Cluster(ClusterCommand::Create(_)) => target::this_machine(),
         // A locked master responds only on its local socket.
         Command::Cluster(ClusterCommand::Unlock(_)) if global.master.is_empty() => target::this_machine(),
+        Command::Recovery(RecoverySubcommand::Confirm(_))
+            if global.master.is_empty() && global.context.is_none() =>
+        {
+            target::prefer_socket(target::choose(&[], None, &environment)?, target::this_machine())
+        }
         _ => target::choose(&global.master, global.context.as_deref(), &environment)?,
     };
     let is_local = global.master.is_empty() && target.addresses.iter().all(|address| is_socket(address));

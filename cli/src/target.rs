@@ -88,6 +88,12 @@ pub fn this_machine() -> ConnectionTarget {
     }
 }
 
+/// For a call that requires a socket. The current context may have only a token, which a restore has suspended.
+pub fn prefer_socket(current: ConnectionTarget, local: ConnectionTarget) -> ConnectionTarget {
+    let has_socket = |target: &ConnectionTarget| target.addresses.iter().all(|address| is_socket(address));
+    if has_socket(&local) && !has_socket(&current) { local } else { current }
+}
+
 /// # Errors
 /// When one of the addresses is invalid.
 pub fn parse(addresses: &[String]) -> Result<Vec<String>, Failure> {
@@ -164,6 +170,19 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use super::*;
+
+    #[test]
+    fn a_local_socket_replaces_only_a_context_without_one() {
+        let target = |address: &str| ConnectionTarget {
+            addresses: vec![address.to_owned()],
+            access: ClientCredentials::default(),
+        };
+        for (current, local, expected) in
+            [("a:1", "unix:/l", "unix:/l"), ("unix:/c", "unix:/l", "unix:/c"), ("a:1", "b:1", "a:1")]
+        {
+            assert_eq!(prefer_socket(target(current), target(local)).addresses, [expected]);
+        }
+    }
 
     #[test]
     fn flags_override_environment_variables() {
