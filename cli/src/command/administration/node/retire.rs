@@ -189,9 +189,7 @@ fn failure_of(app: &App, node: &str, step: &OperationStep) -> Failure {
     let next = match step.kind() {
         OperationStepKind::LeaveTraffic => "run this command again".to_owned(),
         OperationStepKind::AwaitReplicas => {
-            format!(
-                "resolve that and run this command again, or remove the node anyway with skein node rm {node}"
-            )
+            "repair or stop that service, and run this command again".to_owned()
         }
         OperationStepKind::AwaitDrain => {
             format!("run this command again; skein node drain {node} --force stops the remaining instances")

@@ -42,12 +42,15 @@ impl VolumePlanner {
             .nodes()
             .filter(|node| to.map_or(!is_leaving(node.id) && node.takes_instances(), |to| to == node.id))
             .collect();
+        let platform = state.node(from).map(|node| &node.description.platform);
         nodes.sort_by_cached_key(|node| {
+            // Nothing shows that a registry has the images for another architecture.
+            let differs = platform != Some(&node.description.platform);
             let arriving = planned.iter().filter(|(_, to)| *to == node.id).count();
             // Data keeps a pool from deleting its machine. Spreading it limits what the loss of one node stops.
             let with_data = state.volumes().pinned_to(node.id).len() + arriving;
             let free = node.allocatable().saturating_sub(state.reserved(node.id)).memory_bytes;
-            (state.pool_record(node.id).is_some(), with_data, Reverse(free))
+            (differs, state.pool_record(node.id).is_some(), with_data, Reverse(free))
         });
         let mut obstacle = None;
         for to in nodes.into_iter().map(|node| node.id) {

@@ -100,6 +100,7 @@ impl VolumePlanner {
     ) -> Result<Operation, String> {
         let (state, NodeDrain { node: from, moves_all, .. }) = (&*self.state, drain);
         check_no_arrival(state, from)?;
+        self.check_departures(drain)?;
         let (name, mut steps, mut planned) = (state.node_name(from), Vec::new(), Vec::new());
         for target in BTreeSet::from_iter(services_to_move(state, from, moves_all).map(target_of)) {
             let mut step = DataMove { from, to: None, avoid: avoid.to_vec(), accepts_change, may_stop: true };

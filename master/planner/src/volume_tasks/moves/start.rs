@@ -14,11 +14,12 @@ use skein_master_state::{
     status::RunState,
     storage::{
         data_locations::VolumeMove,
-        operations::OperationStep,
+        operations::{NodeDrain, OperationStep},
         volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
     },
 };
 
+use super::requests::services_to_move;
 use crate::{
     volume_move::{self, MoveRequest},
     volume_tasks::{ReplicaKey, Transition, VolumePlanner, shortened},
@@ -93,6 +94,34 @@ impl VolumePlanner {
                 task.target
             ),
         })
+    }
+
+    /// Rejects a drain while a replica whose data has left the node has not been ready since. It may have to come back.
+    pub(super) fn check_departures(&self, drain: NodeDrain) -> Result<(), String> {
+        let state = &*self.state;
+        let is_up = self.absent_node(&[drain.node]).is_none();
+        for task in self.tasks.all().filter(|task| is_up && task.step != TaskStep::Succeeded) {
+            let VolumeWork::Move(work) = &task.work else { continue };
+            if work.from != drain.node || work.successors.is_none() {
+                continue;
+            }
+            let is_stranded = |&(id, slot): &ReplicaKey| {
+                let there = state.instances_in(id, slot).filter(|one| one.node == Some(task.node));
+                let mut steps = there.flat_map(|one| one.history.iter());
+                services_to_move(state, task.node, drain.moves_all).any(|one| one.id == id)
+                    && !steps.any(|step| step.ready && step.at >= work.stopped_at)
+            };
+            let stranded: Vec<_> = work.awaited.iter().copied().filter(is_stranded).collect();
+            if let Some(unready) = self.first_unready(&stranded) {
+                let (from, to) = (state.node_name(work.from), state.node_name(task.node));
+                return Err(format!(
+                    "since its move to {to}, {unready}; repair or stop it first, or move it back with skein volume \
+                     move {} --node {to} --to {from} --live",
+                    task.target
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Describes the first of these replicas that should be ready, and is not.

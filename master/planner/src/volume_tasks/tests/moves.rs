@@ -304,5 +304,19 @@ fn a_replica_that_may_have_run_on_the_destination_never_returns() {
         assert!(leader.steps_without_agents().is_empty());
         assert_eq!(leader.0.state.volumes().pinned_node(db, SLOT), Some(to));
         assert_eq!(leader.outcome(from), (OperationState::Failed, Availability::Active));
+        // A repeated drain succeeds only once the service runs.
+        assert!(leader.plan_drain(from, true, &[]).unwrap_err().contains("db.1 is not ready"));
+        leader.0.settle();
+        assert_eq!(leader.plan_drain(from, true, &[]).unwrap().steps.len(), 1);
     }
+}
+
+#[test]
+fn data_prefers_a_node_of_the_same_architecture() {
+    let (mut leader, _, from) = Leader::with_database();
+    let mut description = skein_master_state::testing::node("arm");
+    "arm64".clone_into(&mut description.platform.arch);
+    description.capacity.memory_bytes *= 4;
+    let arm = leader.0.add_node(description);
+    assert_ne!(leader.plan_drain(from, true, &[]).unwrap().steps[0].node, Some(arm));
 }
