@@ -77,12 +77,12 @@ pub fn outcome(run: &ProbeRun, ports: Option<&ContainerPorts>) -> ProbeOutcome {
         (None, None) => (SHORT_TIMEOUT, "a port".to_owned()),
     };
     // The masters may stop another server as soon as this one is ready.
-    let may_take_over = own.awaited_ports.as_ref().is_some_and(|ports| !ports.is_empty());
+    let may_take_over = own.must_listen || own.awaited_ports.as_ref().is_some_and(|ports| !ports.is_empty());
     let problem = match ports {
         None if may_take_over => {
             format!("cannot tell whether the process listens on {expected}; add a healthcheck")
         }
-        _ if own.must_listen => {
+        _ if own.must_listen && own.awaited_ports.is_some() => {
             format!(
                 "waiting for the process to listen on {expected}; if it is not meant to, add a healthcheck"
             )

@@ -45,6 +45,7 @@ fn ports(exposed: &[u16], listening: &[u16]) -> ContainerPorts {
 #[test]
 fn the_wait_is_longer_the_more_likely_the_process_is_a_server() {
     let successor = || Assignment { must_listen: true, ..awaiting(&[80]) };
+    let unproven = || Assignment { must_listen: true, ..declaring(&["80/tcp"]) };
     for (case, own, found, seconds) in [
         ("one declared port", declaring(&["80/tcp", "443/tcp"]), Some(ports(&[], &[443])), Some(0)),
         ("an unused port", declaring(&["80/tcp"]), Some(ports(&[], &[9090])), Some(10)),
@@ -57,6 +58,8 @@ fn the_wait_is_longer_the_more_likely_the_process_is_a_server() {
         ("cannot tell at a first start", declaring(&["80/tcp"]), None, Some(10)),
         ("cannot tell in a move", awaiting(&[80]), None, None),
         ("cannot tell in a release", successor(), None, None),
+        ("a release with an unused port", unproven(), Some(ports(&[], &[])), Some(10)),
+        ("cannot tell whether the port is unused", unproven(), None, None),
     ] {
         assert_eq!(passes_after(&started(own).probes[0], found.as_ref()), seconds, "{case}");
     }

@@ -58,7 +58,8 @@ pub struct Assignment {
     /// The instance is expected to listen on one of these TCP ports, or on any port if the list is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_ports: Option<Vec<u16>>,
-    /// The wait for `awaited_ports` has no timeout, because the instance would replace one that serves.
+    /// The instance would replace one that serves. The wait for `awaited_ports` then has no timeout, and the wait for
+    /// `declared_ports` times out only if the agent can tell that nothing listens.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub must_listen: bool,
     /// The container ports to which routes lead.

@@ -309,12 +309,13 @@ fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) 
     rollout_readiness::awaited_ports(state, service, instance).or(is_known.then_some(ports))
 }
 
-/// High availability promises that a broken release leaves the old one serving. In a move, the version has already run.
+/// High availability promises that a broken release leaves the old one serving. Without it, the flag only keeps the
+/// brief wait from ending without evidence. In a move, the version has already run.
 fn must_listen(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) -> bool {
     let predecessor = instance.beside.and_then(|id| state.instance(id));
-    spec.is_highly_available()
-        && spec.ports.iter().any(|port| port.protocol == Protocol::Tcp)
+    spec.ports.iter().any(|port| port.protocol == Protocol::Tcp)
         && predecessor.is_some_and(|old| old.is_live() && old.generation != instance.generation)
+        && (spec.is_highly_available() || awaited_ports(state, instance, spec).is_none())
 }
 
 /// Routes change without replacing the instances.

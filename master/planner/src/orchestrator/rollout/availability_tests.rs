@@ -53,6 +53,21 @@ fn the_only_replica_serves_until_its_successor_listens() {
 }
 
 #[test]
+fn with_standard_availability_the_agent_also_learns_that_a_successor_takes_over() {
+    let mut spec = publishing(replicated("web", 1), 80, PortPublishing::Ingress { port: None });
+    spec.update.order = UpdateOrder::StartFirst;
+    let (mut cluster, id) = running(spec.clone());
+    cluster.update(id, with_image(spec, "web:2"));
+    cluster.plan_out();
+    let mut sent = SentAssignments::new(cluster.node("n1"), 1);
+    let update = sent.full_update(&cluster.state, &ConnectionDrains::default());
+    let AssignmentContent::Full(all) = update.content else { panic!("a whole set") };
+    let awaited: Vec<_> =
+        all.into_iter().filter(|one| one.must_listen).map(|one| one.awaited_ports).collect();
+    assert_eq!(awaited, [None]);
+}
+
+#[test]
 fn a_replica_with_data_in_an_image_volume_stops_first() {
     let (mut cluster, id) = running(server());
     let old = cluster.live(id)[0].id;
