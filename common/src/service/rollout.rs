@@ -106,7 +106,13 @@ impl Rollout {
     /// The judgment, while the generation fails much more often than the previous one did.
     #[must_use]
     pub fn failing_traffic(&self) -> Option<&TrafficJudgment> {
-        self.traffic.as_deref().filter(|one| one.verdict != TrafficVerdict::Passed && !self.is_rollback)
+        let judgment = self.traffic.as_deref().filter(|_| !self.is_rollback);
+        judgment.filter(|one| matches!(one.verdict, TrafficVerdict::Degraded | TrafficVerdict::Failed))
+    }
+
+    #[must_use]
+    pub fn is_suspected(&self) -> bool {
+        self.traffic.as_ref().is_some_and(|one| one.verdict == TrafficVerdict::Suspected)
     }
 
     /// Like [`Self::failing_traffic`], if the release is to blame.

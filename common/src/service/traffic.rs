@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// How long a release is still judged after its rollout, and how much earlier traffic it is compared with.
 pub const TRAFFIC_WATCH: Duration = Duration::from_mins(10);
+/// The default monitoring period of a release whose requests fail. A small share of failures takes this long to judge.
+pub const SUSPECT_MONITOR: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RequestTally {
@@ -21,6 +23,8 @@ pub enum TrafficVerdict {
     /// The version worked at first. The cause may be elsewhere, so this only raises an alert.
     Degraded,
     Failed,
+    /// The version fails more often than the previous one, but not yet for long enough to be judged.
+    Suspected,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

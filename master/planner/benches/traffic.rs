@@ -6,8 +6,6 @@
 
 #![allow(clippy::print_stdout)] // it measures
 
-use std::time::Duration;
-
 use skein_master_planner::traffic::model::{ModelDice, ModeledRelease};
 
 const BAD_RELEASES: usize = 1_000;
@@ -21,10 +19,11 @@ fn main() {
         ("always fails, 20 requests/s", ModeledRelease::broken(), 5),
         ("5% errors, 100 requests/s", ModeledRelease::flaky(), 30),
     ] {
-        let mut times: Vec<_> =
-            (0..BAD_RELEASES).map(|_| release.rejected_after(dice).unwrap_or(Duration::MAX)).collect();
+        let mut times: Vec<_> = (0..BAD_RELEASES).filter_map(|_| release.rejected_after(dice)).collect();
         times.sort_unstable();
-        let (median, slowest) = (times[BAD_RELEASES / 2], times[BAD_RELEASES - 1]);
-        println!("{name}: rejected after {median:?}, at most {slowest:?} (target: {target} s)");
+        let (count, median, slowest) = (times.len(), times[times.len() / 2], times[times.len() - 1]);
+        println!(
+            "{name}: {count} of {BAD_RELEASES} rejected, after {median:?}, at most {slowest:?} (target: {target} s)"
+        );
     }
 }

@@ -118,8 +118,10 @@ impl TrafficHistory {
             comparison.restart(new);
             TrafficJudgment { verdict: TrafficVerdict::Passed, new, ..*failing }
         } else {
-            let may_pass = rollout.traffic.is_none() && !rollout.is_in_progress();
+            let is_unjudged = rollout.traffic.is_none();
+            let may_pass = rollout.is_suspected() || (is_unjudged && !rollout.is_in_progress());
             let is_news = |one: &TrafficJudgment| match one.verdict {
+                TrafficVerdict::Suspected => is_unjudged && rollout.is_in_progress(),
                 TrafficVerdict::Passed => may_pass,
                 TrafficVerdict::Degraded => failing.is_none(),
                 TrafficVerdict::Failed => rollout.failed_traffic().is_none(),

@@ -36,6 +36,7 @@ fn traffic(judgment: Option<&TrafficJudgment>) -> v1::TrafficJudgment {
         TrafficVerdict::Passed => (v1::TrafficVerdict::Passed, "passed"),
         TrafficVerdict::Degraded => (v1::TrafficVerdict::Degraded, "degraded"),
         TrafficVerdict::Failed => (v1::TrafficVerdict::Failed, "rejected"),
+        TrafficVerdict::Suspected => (v1::TrafficVerdict::NotJudged, "not judged"),
     };
     v1::TrafficJudgment {
         verdict: verdict.into(),

@@ -10,6 +10,7 @@
 use skein_common::{
     Resources, Timestamp,
     instance::{DesiredState, Instance, InstanceCause},
+    service::traffic::SUSPECT_MONITOR,
 };
 use skein_master_state::{
     FeatureLevel,
@@ -82,7 +83,16 @@ fn decide(
     if state.is_current(old) || !state.is_serving(successor) {
         return Decision::Return;
     }
-    let until = successor.ready_since.map(|since| since + service.spec.update.monitoring_period());
+    // The failure action follows a verdict only in a later plan.
+    let is_in_doubt =
+        service.rollout.as_ref().is_some_and(|one| one.is_suspected() || one.failed_traffic().is_some());
+    let policy = &service.spec.update;
+    let period = if is_in_doubt && policy.has_default_monitor() {
+        SUSPECT_MONITOR
+    } else {
+        policy.monitoring_period()
+    };
+    let until = successor.ready_since.map(|since| since + period);
     until
         .filter(|until| *until > now && state.is_current(successor))
         .map_or(Decision::Release, Decision::StayUntil)

@@ -15,6 +15,7 @@ use skein_common::{
     service::{
         FailureAction, HealthTest, RestartCondition, UpdatePolicy,
         rollout::{Rollout, RolloutPhase},
+        traffic::SUSPECT_MONITOR,
     },
 };
 use skein_master_state::{
@@ -230,7 +231,13 @@ fn clean_exit(instance: &Instance, rollout: &Rollout, evidence: &str) -> Option<
 
 /// Whether all instances of the new spec have been Ready for the monitoring time.
 fn has_passed_monitoring(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, policy: &UpdatePolicy) -> bool {
-    let until = newest_ready(draft, slots).map(|ready| ready + policy.monitoring_period());
+    let is_suspected = slots.service.rollout.as_ref().is_some_and(Rollout::is_suspected);
+    let period = if is_suspected && policy.has_default_monitor() {
+        SUSPECT_MONITOR
+    } else {
+        policy.monitoring_period()
+    };
+    let until = newest_ready(draft, slots).map(|ready| ready + period);
     match until.filter(|until| *until > draft.now) {
         None => true,
         Some(until) => {

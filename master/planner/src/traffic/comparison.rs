@@ -11,6 +11,7 @@ use std::{collections::VecDeque, time::Duration};
 use skein_common::service::traffic::{RequestTally, TrafficJudgment, TrafficVerdict};
 
 const MIN_FAILURES: u64 = 10;
+const SUSPICIOUS_FAILURES: u64 = 3;
 const MIN_LIKELIHOOD_RATIO: f64 = 1_000.0;
 /// A much worse version fails this many times as often as the previous one, and at least [`MIN_FAILURE_RATIO`].
 const MUCH_WORSE: f64 = 3.0;
@@ -98,6 +99,12 @@ impl VersionComparison {
             if self.has_worked { TrafficVerdict::Degraded } else { TrafficVerdict::Failed }
         } else if new.requests.min(previous.requests) >= MIN_REQUESTS && !is_much_higher(new, previous) {
             TrafficVerdict::Passed
+        } else if new.failed >= SUSPICIOUS_FAILURES
+            && previous.requests > 0
+            && !self.was_failing
+            && is_much_higher(new, previous)
+        {
+            TrafficVerdict::Suspected
         } else {
             return None;
         };
@@ -151,7 +158,10 @@ fn failing_streak(samples: &[TrafficSample]) -> Option<Totals> {
     let since = &samples[worked.map_or(0, |last| last + 1)..];
     let streak = &since[since.iter().position(|one| one.new.failed > 0)?..];
     let began = streak.first()?.at;
-    streak.iter().any(|one| one.failed_after >= began + BURST).then(|| totals(streak))
+    let after_burst = streak.iter().position(|one| one.failed_after >= began + BURST)?;
+    // An outage of both versions can follow a burst immediately.
+    let (new, alongside) = totals(&streak[after_burst..]);
+    is_much_higher(new, alongside).then(|| totals(streak))
 }
 
 /// Whether the new version had a period with far fewer failures, as it has before its database goes down. This is a

@@ -3,8 +3,8 @@
 use skein_common::{
     metric::load::{FrontLoad, InstanceLoad, PortLoad, RequestCounts},
     service::{
-        Dependency, DependencyCondition, FailureAction, Mount, MountKind, MountOptions, Protocol,
-        STACK_LABEL, ServiceMode, ServiceSpec,
+        Dependency, DependencyCondition, FailureAction, Mount, MountKind, MountOptions, PortPublishing,
+        Protocol, STACK_LABEL, ServiceMode, ServiceSpec, UpdateOrder,
         rollout::{RolloutControl, RolloutPhase},
     },
 };
@@ -17,7 +17,7 @@ use super::{
     model::{ModelDice, ModeledRelease},
     *,
 };
-use crate::testing::{Cluster, EPOCH, Planning, replicated, spec, with_image};
+use crate::testing::{Cluster, EPOCH, Planning, publishing, replicated, spec, with_image};
 
 const TICK: Duration = Duration::from_millis(500);
 const BROKEN: &[&str] = &["web:2"];
@@ -32,6 +32,16 @@ fn at_most_one_of_a_thousand_good_releases_is_rejected() {
         })
         .collect();
     assert!(rejected.len() <= 3, "{rejected:#?}");
+}
+
+#[test]
+fn an_outage_that_follows_a_cold_start_blames_neither_version() {
+    let dice = &mut ModelDice(1);
+    for _ in 0..100 {
+        let (bursts, outage) = (Vec::from([0..2_900, 70_000..71_000]), 2_900..60_000);
+        let release = ModeledRelease { requests_per_second: 32, bursts, outage, ..ModeledRelease::default() };
+        assert_eq!(release.rejected_after(dice), None);
+    }
 }
 
 #[test]
@@ -83,7 +93,10 @@ impl Site {
         for _ in 0..5 {
             let plan = self.cluster.plan().plan;
             Self::commit(&mut self.cluster, plan);
-            self.cluster.run_agents();
+            // These agents would also stop a warm instance.
+            if !self.cluster.state.instances_of(self.web).any(|one| one.is_warm()) {
+                self.cluster.run_agents();
+            }
         }
     }
 
@@ -148,6 +161,30 @@ fn a_release_that_fails_every_request_takes_its_failure_action() {
     let mut site = Site::releasing(FailureAction::Continue, |_| {});
     site.serve(30, BROKEN);
     assert_eq!(site.outcome(), (RolloutPhase::Completed, Some(TrafficVerdict::Failed)));
+}
+
+#[test]
+fn the_first_failures_keep_the_rollout_open_and_the_old_instances_warm() {
+    let suspected = || {
+        let mut site = Site::releasing(FailureAction::Rollback, |web| {
+            *web = publishing(web.clone(), 80, PortPublishing::Ingress { port: Some(80) });
+            (web.update.order, web.update.parallelism) = (UpdateOrder::StartFirst, 2);
+        });
+        site.serve(1, BROKEN);
+        site.idle(20);
+        assert_eq!(site.outcome(), (RolloutPhase::Running, Some(TrafficVerdict::Suspected)));
+        site
+    };
+    let mut site = suspected();
+    let warm: Vec<_> =
+        site.cluster.state.instances_of(site.web).filter(|one| one.is_warm()).map(|one| one.id).collect();
+    site.serve(1, BROKEN);
+    assert!(site.rollout().is_rollback);
+    assert_eq!(warm.iter().filter(|id| site.cluster.state.instance(**id).unwrap().is_live()).count(), 2);
+
+    let mut site = suspected();
+    site.idle(10);
+    assert_eq!(site.rollout().phase, RolloutPhase::Completed);
 }
 
 #[test]
