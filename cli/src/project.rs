@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::Value;
-use skein_common::access::credential::REDACTED;
+use skein_common::REDACTED;
 use skein_compose::{
     ComposeInput, ComposeSource, PROFILES_VARIABLE, STACK_LABEL, Stack,
     canonical::{self, CanonicalOptions},

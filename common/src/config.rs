@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::{ConfigId, Revision, Timestamp, Violations, access::credential::REDACTED};
+use crate::{ConfigId, REDACTED, Revision, Timestamp, Violations};
 
 /// The limit of Swarm: a config is meant for configuration files, not for data.
 pub const MAX_CONFIG_BYTES: usize = 1000 * 1024;

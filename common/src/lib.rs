@@ -45,3 +45,6 @@ pub use id::{
 pub use resources::Resources;
 pub use revision::Revision;
 pub use time::Timestamp;
+
+/// Replaces a value that the caller may not read.
+pub const REDACTED: &str = "<redacted>";

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-/// Replaces a value that the caller may not read.
-pub const REDACTED: &str = "<redacted>";
+use crate::REDACTED;
+
 const OPEN: &str = "{{secret:";
 const CLOSE: &str = "}}";
 

@@ -11,7 +11,7 @@ use super::{
     BackupMethod, ContainerSpec, HealthTest, MetricSource, ProbeTest, Probes, ProcessOverrides, RouteAuth,
     ServiceSpec,
 };
-use crate::{Violations, access::credential::REDACTED};
+use crate::{REDACTED, Violations};
 
 impl ServiceSpec {
     /// The spec with the names of its variables, labels, headers and options, but without their values or commands.

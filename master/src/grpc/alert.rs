@@ -5,10 +5,10 @@ mod edit;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
-    SilenceId, Timestamp, Violations,
+    REDACTED, SilenceId, Timestamp, Violations,
     access::{
         Role,
-        credential::{self, HasCredentials as _, REDACTED},
+        credential::{self, HasCredentials as _},
     },
     alert::{
         ALERT_NAME, Alert, AlertConfig, AlertPhase, GroupKey, LabelSet, ReceiverKind, SEVERITY, Silence,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use skein_common::{
-    ConfigId,
-    access::{Role, credential::REDACTED},
+    ConfigId, REDACTED,
+    access::Role,
     config::{Config, ConfigSpec},
     service::STACK_LABEL,
 };

@@ -12,7 +12,8 @@ use std::{
 };
 
 use skein_common::{
-    access::credential::{self, HasCredentials, REDACTED},
+    REDACTED,
+    access::credential::{self, HasCredentials},
     alert::ReceiverKind,
     service::STACK_LABEL,
 };

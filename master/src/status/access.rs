@@ -100,8 +100,8 @@ impl AccessError {
             Self::KeyExpired => "KEY_EXPIRED",
             Self::OtherNode { .. } => "OTHER_NODE",
             Self::NotEncrypted | Self::CallNeedsTls => "TLS_REQUIRED",
-            Self::Role { .. } | Self::NotRoot { .. } => "ROLE_REQUIRED",
-            Self::Restricted { .. } => "PERMISSION_DENIED",
+            Self::Role { .. } => "ROLE_REQUIRED",
+            Self::NotRoot { .. } | Self::Restricted { .. } => "PERMISSION_DENIED",
         }
     }
 

@@ -279,9 +279,9 @@ async fn restored_tokens_are_suspended_until_root_confirms_them() {
         assert!(refused.message().contains("the token is suspended"), "{refused}");
     }
     let new = create(v1::TokenKind::Api, "ann").await;
-    assert_eq!(reason(&confirm(&new).await).1, "ROLE_REQUIRED", "a new token is valid, but is not root");
+    assert_eq!(reason(&confirm(&new).await).1, "PERMISSION_DENIED", "a new token is valid, but is not root");
     machine.run("skein recovery confirm").await;
-    assert_eq!(reason(&confirm(&old).await).1, "ROLE_REQUIRED", "the old token is valid again");
+    assert_eq!(reason(&confirm(&old).await).1, "PERMISSION_DENIED", "the old token is valid again");
     master.halt().await;
 }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use clap_complete::ArgValueCompleter;
 use skein_common::{
-    access::credential::REDACTED,
+    REDACTED,
     config::{ConfigSpec, MAX_CONFIG_BYTES},
 };
 use skein_proto::v1::{self, Config};

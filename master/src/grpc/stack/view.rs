@@ -2,10 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_common::{
-    ServiceId, Timestamp,
-    access::{ReadScope, credential::REDACTED},
-};
+use skein_common::{REDACTED, ServiceId, Timestamp, access::ReadScope};
 use skein_compose::stack::{image_pins::pinned_name, stored_file};
 use skein_master_planner::deployments::{ProgressState, ServiceProgress, failures, is_stranded, progress};
 use skein_master_state::{

@@ -8,7 +8,10 @@ use skein_common::{
     placement::{Affinity, AffinityKind, TopologyKey},
     service::{OPEN_PORTS_LABEL, Protocol, REPLICA_PORTS_LABEL, ServiceSpec},
 };
-use skein_proto::v1::{DeployStackRequest, ReadComposeRequest, stack_service_client::StackServiceClient};
+use skein_proto::v1::{
+    ApplyServiceRequest, DeployStackRequest, ReadComposeRequest,
+    service_service_client::ServiceServiceClient, stack_service_client::StackServiceClient,
+};
 use skein_tests::wait;
 
 use super::Shop;
@@ -25,7 +28,9 @@ impl Shop {
     async fn rewrite_app(&self, change: impl FnOnce(&mut ServiceSpec)) -> Result<()> {
         let mut spec = self.spec(APP).await?;
         change(&mut spec);
-        self.cluster.client.apply(&spec).await?;
+        let etag = self.cluster.client.service(APP).await?.etag;
+        let request = ApplyServiceRequest { spec: Some((&spec).into()), etag, ..Default::default() };
+        ServiceServiceClient::new(self.cluster.client.master(0)).apply_service(request).await?;
         wait::until("app runs its new spec", Duration::from_secs(60), async || {
             let service = self.cluster.client.service(APP).await.map_err(|error| error.to_string())?;
             let status = service.status.unwrap_or_default();

@@ -202,7 +202,7 @@ mod tests {
         children_of(pid).into_iter().flat_map(|child| descendants(child).into_iter().chain([child])).collect()
     }
 
-    fn is_sleep(pid: &Pid) -> bool {
+    fn is_sleeper(pid: &Pid) -> bool {
         fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero())).is_ok_and(|name| name == "sleep\n")
     }
 
@@ -226,7 +226,7 @@ mod tests {
                 .stderr(Stdio::null());
             let mut shell = shell.spawn().unwrap();
             let (pid, began) = (Pid::from_child(&shell), Instant::now());
-            while descendants(pid).into_iter().filter(is_sleep).count() < sleeps {
+            while descendants(pid).into_iter().filter(is_sleeper).count() < sleeps {
                 assert!(began.elapsed() < Duration::from_secs(30), "{script} does not start");
                 thread::sleep(POLL); // polls: the script's processes
             }

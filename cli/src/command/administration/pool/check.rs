@@ -6,7 +6,7 @@ use std::{process::Stdio, time::Duration};
 
 use clap_complete::ArgValueCompleter;
 use skein_common::{
-    access::credential::REDACTED,
+    REDACTED,
     cause::recorded::{DRAIN_CANCELED, FailedCall},
 };
 use skein_output::text;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap_complete::ArgValueCompleter;
 use serde_json::{Value, json};
-use skein_common::access::credential::REDACTED;
+use skein_common::REDACTED;
 use skein_output::{self as output, OutputFormat, text::printable};
 use skein_proto::v1::{Deployment, RollBackStackRequest, ServiceSpec};
 

@@ -1,3 +1,5 @@
+//! Tests of the instances that stay warm during a release.
+
 use std::time::Duration;
 
 use skein_common::{
