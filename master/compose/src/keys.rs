@@ -512,7 +512,7 @@ pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut Dia
             Some(_) if is_without_effect(&entry.value) => {}
             Some(Only(value)) if entry.value.as_str() == Some(value) => {}
             Some(Only(value)) => {
-                report.error(at, &path, format!("only {value} is supported: remove the key"))
+                report.error(at, &path, format!("only {value} is supported: remove the key"));
             }
             Some(Refused(reason)) => report.error(at, &path, reason),
             None if entry.key == "x-skein" => {

@@ -148,7 +148,7 @@ impl ServiceService for Api {
         match (present, expected) {
             (Some(one), None) => check_blind_write(&one.spec, &spec).map_err(CallError::from)?,
             (Some(one), Some(_)) if !knows_rules => {
-                check_rules_are_kept(&one.spec, &spec).map_err(CallError::from)?
+                check_rules_are_kept(&one.spec, &spec).map_err(CallError::from)?;
             }
             _ => {}
         }

@@ -33,7 +33,7 @@ pub(super) struct AgentCall {
 #[derive(Debug)]
 pub(super) enum TaskNews {
     Progress(TaskStep, v1::VolumeProgress),
-    Response(TaskStep, CallResult),
+    Response(TaskStep, Box<CallResult>),
     Finished(Arc<VolumeTask>),
 }
 
@@ -166,7 +166,7 @@ impl LeaderVolumes {
         } else {
             let response = self.perform(task, &on_progress).await;
             let result = step::result(task, &response);
-            tell(TaskNews::Response(task.step, response));
+            tell(TaskNews::Response(task.step, Box::new(response)));
             result
         };
         if result.is_none() {
@@ -190,7 +190,7 @@ impl LeaderVolumes {
         loop {
             match news.recv().await.ok_or(VolumeError::Stopping)? {
                 TaskNews::Progress(step, progress) => on_progress(step, progress),
-                TaskNews::Response(step, response) => drop(outcome.0.insert(step, response)),
+                TaskNews::Response(step, response) => drop(outcome.0.insert(step, *response)),
                 TaskNews::Finished(task) if task.step == TaskStep::Succeeded => return Ok(outcome),
                 TaskNews::Finished(task) => {
                     // The error of a call has a more specific status code.

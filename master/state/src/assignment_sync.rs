@@ -205,6 +205,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         Slot::Number(number) => number,
         Slot::Node(_) => 0,
     };
+    let is_command = service.is_some_and(|one| one.purpose.is_some());
     let named = service.filter(|one| container.is_in_project() && one.has_container_name());
     Some(Assignment {
         instance: instance.id,
@@ -243,11 +244,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         awaited_ports: awaited_ports(state, instance, spec),
         must_listen: must_listen(state, instance, spec),
         route_ports: route_ports(state, instance, spec),
-        declared_ports: if service.is_some_and(|one| one.purpose.is_some()) {
-            Vec::new()
-        } else {
-            declared_ports(spec)
-        },
+        declared_ports: if is_command { Vec::new() } else { declared_ports(spec) },
         may_sleep: service.is_some_and(|service| crate::sleep::wakes_on_request(&service.spec)),
         anonymous_volumes: state.volumes().anonymous_volumes_of(instance),
         expected_volumes: state.volumes().expected_volumes(instance),
