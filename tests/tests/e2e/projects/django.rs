@@ -127,7 +127,7 @@ pub async fn a_release_with_a_missing_column_is_rolled_back() -> Result<()> {
 
     // The release reads a column, but lacks the migration that adds it.
     let view = r#"urlpatterns[0] = path("", lambda _: connection.cursor().execute("SELECT note FROM runs") or index(_))"#;
-    shop.laptop.write("shop/shop/app.py", &format!("{}{view}\n", include_str!("django/app.py")))?;
+    shop.laptop.write("shop/shop/app.py", format!("{}{view}\n", include_str!("django/app.py")))?;
     shop.laptop.run("echo 'RELEASE = 2' >>shop/shop/settings.py").await?;
     let failure = shop.compose("up --build --wait web").await.err().map(|error| format!("{error:#}"));
     let failure = failure.unwrap_or_default();
