@@ -219,7 +219,7 @@ secrets:
     let update = UpdateServiceRequest { service: spec.name.clone(), spec: Some(spec), ..Default::default() };
     let rejected =
         cluster.client.services(0).update_service(update).await.err().context("rules were lost")?;
-    ensure!(rejected.message().contains("upgrade the client"), "{rejected}");
+    ensure!(rejected.message().contains("is required to remove the auth rule"), "{rejected}");
 
     let before = cluster.containers().await?;
     set_user("bob").await?;
