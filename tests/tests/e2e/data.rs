@@ -166,6 +166,30 @@ pub async fn a_lost_node_treats_mounts_as_documented() -> Result<()> {
     check_columns(&["Lost node"]).await
 }
 
+pub async fn a_prune_deletes_an_anonymous_volume_only_once_it_is_left_behind() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    cluster.deploy("app", "services: { db: { image: 'skein-sample:v1', volumes: [/data] } }").await?;
+    write(&cluster, "app_db", "row").await?;
+    wait::until("the anonymous volume is reported", LIMIT, async || {
+        let node = cluster.skein(&["node", "inspect", "n1"]).await.map_err(|error| format!("{error:#}"))?;
+        wait::expect(node.contains("app_db.1"), || node.clone())
+    })
+    .await?;
+    cluster.skein(&["volume", "prune", "--yes"]).await?;
+    ensure!(reads(&cluster, "app_db", "row").await?);
+
+    cluster.skein(&["stack", "rm", "app"]).await?;
+    cluster.no_containers(LIMIT).await?;
+    let refusal =
+        cluster.skein(&["volume", "prune", "--node", "n1"]).await.err().context("it did not ask")?;
+    ensure!(format!("{refusal:#}").contains("skein volume prune --node n1 --yes"), "{refusal:#}");
+    cluster.skein(&["volume", "prune", "--yes"]).await?;
+    let left = cluster.node("n1")?.run("docker volume ls -q").await?;
+    ensure!(!left.contains("app_db"), "{left}");
+    cluster.machines.passed();
+    Ok(())
+}
+
 pub async fn backups_cover_all_writers_and_notice_a_deleted_volume() -> Result<()> {
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     fs::write(cluster.directory().join("password"), "a password")?;

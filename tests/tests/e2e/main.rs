@@ -193,6 +193,7 @@ fn data_tests() -> Vec<MachineTest> {
         data::a_drain_treats_mounts_as_documented,
         existing_data::a_project_follows_its_volume_and_never_shares_it_with_docker_compose,
         data::a_lost_node_treats_mounts_as_documented,
+        data::a_prune_deletes_an_anonymous_volume_only_once_it_is_left_behind,
         data::backups_cover_all_writers_and_notice_a_deleted_volume,
         moves::servers_are_drained_and_retired_without_losing_a_write,
         replicated::the_standby_takes_over_and_a_third_node_replaces_a_lost_one,

@@ -187,7 +187,7 @@ pub async fn roles_are_enforced_and_calls_are_audited() -> Result<()> {
     let with_folder = write(cluster.directory(), "with-folder.yaml", WITH_FOLDER)?;
     for (user, file, stack, reason) in [
         ("vera", &small, "shop", "vera is not allowed to make this call: it requires the role deployer"),
-        ("dana", &small, "bank", "dana may not deploy the stack bank"),
+        ("dana", &small, "bank", "dana may not deploy a stack other than shop"),
         ("dana", &with_folder, "shop", "by adding --allow bind-mounts to skein user add"),
     ] {
         let refused = cluster.skein_as(user, &["stack", "deploy", "-c", file, stack]).await;

@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal as _};
 
 use clap_complete::ArgValueCompleter;
+use futures_util::future::try_join_all;
 use skein_output::{node::name, text::printable};
 use skein_proto::v1::{DataKind, DataNeed, Node};
 
@@ -36,10 +37,12 @@ fn leftovers(node: &Node) -> impl Iterator<Item = (&str, &str)> {
 }
 
 pub(super) async fn run(app: &App, args: PruneArgs) -> Result<(), Failure> {
-    let nodes = match &args.node {
-        Some(node) => vec![app.api.node(node).await?],
-        None => app.api.nodes().await?,
+    let ids = match &args.node {
+        Some(node) => vec![node.clone()],
+        None => app.api.nodes().await?.into_iter().map(|node| node.id).collect(),
     };
+    // A list of nodes omits their data.
+    let nodes = try_join_all(ids.iter().map(|id| app.api.node(id))).await?;
     let found =
         Vec::from_iter(nodes.iter().flat_map(|node| leftovers(node).map(move |one| (name(node), one))));
     if found.is_empty() {
@@ -51,7 +54,10 @@ pub(super) async fn run(app: &App, args: PruneArgs) -> Result<(), Failure> {
         }
         if !(io::stdin().is_terminal() && app.terminal.confirm("Delete these volumes and their data?").await)
         {
-            return Err(Failure::Failed("nothing was deleted\nnext: skein volume prune --yes".to_owned()));
+            let node = args.node.as_ref().map(|node| format!(" --node {node}")).unwrap_or_default();
+            return Err(Failure::Failed(format!(
+                "nothing was deleted\nnext: skein volume prune{node} --yes"
+            )));
         }
     }
     // A node that is down must not keep the others from being pruned.
