@@ -104,10 +104,10 @@ fn tables() -> String {
                 KeySupport::Read | KeySupport::Sets(..) => {}
                 KeySupport::Inert => inert.push(format!("- {key}\n")),
                 KeySupport::Only(value) => {
-                    inert.push(format!("- {key} with the value `{value}`; others are rejected\n"))
+                    inert.push(format!("- {key} with the value `{value}`; others are rejected\n"));
                 }
                 KeySupport::Refused(reason) => {
-                    refused.push((key, reason.trim_start_matches("not supported: ")))
+                    refused.push((key, reason.trim_start_matches("not supported: ")));
                 }
             }
         }
