@@ -65,7 +65,7 @@ pub async fn two_hundred_crashing_releases_never_stop_the_old_version() -> Resul
         let cause = format!("exit code {}", 10 + round);
         for service in (0..SERVICES).map(|number| format!("shop_web{number}")) {
             wait::until(&format!("{service} shows {cause}"), Duration::from_mins(2), async || {
-                let table = cluster.skein(&["service", "ps", &service]).await;
+                let table = cluster.skein(&["service", "ps", "--all", &service]).await;
                 let table = table.map_err(|error| format!("{error:#}"))?;
                 wait::expect(table.contains(&cause), || table.clone())
             })

@@ -19,11 +19,11 @@ impl SimCluster {
         };
         // The replica's container is the holder's, and not that of an earlier attempt to replace it.
         let earlier = state.instances_in(own.service, own.slot).filter(|one| {
-            let is_undone = one.beside.and_then(|id| state.instance(id)).is_some_and(|holder| {
+            let is_attempt = one.beside.and_then(|id| state.instance(id)).is_some_and(|holder| {
                 let ends = [one, holder].map(|each| each.history.retirement().map(|step| step.at));
-                holder.history.has_returned() && (ends[1].is_none() || ends[0] <= ends[1])
+                let is_undone = holder.history.has_returned() && (ends[1].is_none() || ends[0] <= ends[1]);
+                is_undone || !one.history.iter().any(|step| step.ready)
             });
-            let is_attempt = is_undone || one.beside.is_some() && !one.history.iter().any(|step| step.ready);
             one.created_revision < own.created_revision
                 && own.beside.map_or(!is_attempt, |holder| holder == one.id)
         });
