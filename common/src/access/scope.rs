@@ -43,7 +43,7 @@ impl ReadScope {
     }
 
     /// Whether the caller sees the stack's variables, commands and files. Anyone who may change a stack can read them
-    /// in its containers, and nobody else needs them.
+    /// in its containers, and other users do not need them.
     #[must_use]
     pub fn shows_values(&self, stack: &str) -> bool {
         self.0.as_ref().is_none_or(|user| user.deploys(Some(stack)))

@@ -66,8 +66,8 @@ impl ClusterState {
         policy
     }
 
-    /// Cuts the cluster's own address ranges out of wider ones. Whoever lists `10.0.0.0/8` means their own network, and
-    /// not the containers of all stacks.
+    /// Subtracts the cluster's address ranges from wider ones. A user who lists `10.0.0.0/8` means their own network,
+    /// and not the containers of all stacks.
     pub(super) fn exclude_containers(&self, ranges: &mut Vec<Cidr>) {
         if ranges.is_empty() || self.network_mode() == NetworkMode::HostPorts {
             return;
