@@ -14,17 +14,9 @@ mirror_enum!(Privilege <=> v1::Privilege {
     MetricSources,
 });
 
-impl From<&User> for v1::User {
-    fn from(user: &User) -> Self {
-        let privileges = user.privileges.iter().map(|one| v1::Privilege::from(*one).into());
-        Self {
-            name: user.name.clone(),
-            role: v1::Role::from(user.role).into(),
-            stacks: user.stacks.iter().cloned().collect(),
-            privileges: privileges.collect(),
-            restricted: user.restricted,
-        }
-    }
+outgoing! {
+    User => v1::User { name, role, stacks, restricted }
+    to_wire(user) { privileges: user.privileges.iter().map(|one| one.number()).collect() }
 }
 
 impl TryFrom<v1::User> for User {

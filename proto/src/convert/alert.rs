@@ -10,7 +10,7 @@ use skein_common::{
     },
 };
 
-use super::{duration_to_wire, field_reader::FieldReader, mirrored::WireEnum as _, timestamp_to_wire};
+use super::{duration_to_wire, field_reader::FieldReader, mirrored::WireEnum as _};
 use crate::v1;
 
 /// Bounds the recursion. Validation rejects such deep routes anyway.
@@ -128,16 +128,13 @@ fn email(wire: v1::EmailReceiver, field: &str, found: &mut Violations) -> EmailT
     }
 }
 
-impl From<&AlertConfig> for v1::AlertConfig {
-    fn from(config: &AlertConfig) -> Self {
-        Self {
-            labels: config.labels.clone().into_iter().collect(),
-            disabled: config.disabled.clone(),
-            rules: config.rules.iter().map(Into::into).collect(),
-            route: Some((&config.route).into()),
-            receivers: config.receivers.iter().map(Into::into).collect(),
-            inhibit: config.inhibit.iter().map(Into::into).collect(),
-        }
+outgoing! {
+    AlertConfig => v1::AlertConfig { disabled, inhibit }
+    to_wire(config) {
+        labels: config.labels.clone().into_iter().collect(),
+        rules: config.rules.iter().map(Into::into).collect(),
+        route: Some((&config.route).into()),
+        receivers: config.receivers.iter().map(Into::into).collect(),
     }
 }
 
@@ -156,18 +153,13 @@ impl From<&AlertRule> for v1::AlertRule {
     }
 }
 
-impl From<&AlertRouteSpec> for v1::AlertRoute {
-    fn from(route: &AlertRouteSpec) -> Self {
-        Self {
-            matchers: route.matchers.clone(),
-            receiver: route.receiver.clone(),
-            group_by: route.group_by.clone().map(|labels| v1::AlertGroupBy { labels }),
-            group_wait: route.group_wait.map(duration_to_wire),
-            group_interval: route.group_interval.map(duration_to_wire),
-            repeat_interval: route.repeat_interval.map(duration_to_wire),
-            goes_on: route.goes_on,
-            routes: route.routes.iter().map(Into::into).collect(),
-        }
+outgoing! {
+    AlertRouteSpec => v1::AlertRoute {
+        matchers, receiver, group_wait, group_interval, repeat_interval, goes_on,
+    }
+    to_wire(route) {
+        group_by: route.group_by.clone().map(|labels| v1::AlertGroupBy { labels }),
+        routes: route.routes.iter().map(Into::into).collect(),
     }
 }
 
@@ -197,48 +189,19 @@ impl From<&AlertReceiverSpec> for v1::AlertReceiver {
     }
 }
 
-impl From<&EmailTarget> for v1::EmailReceiver {
-    fn from(target: &EmailTarget) -> Self {
-        Self {
-            host: target.host.clone(),
-            port: target.port.into(),
-            security: v1::EmailSecurity::from(target.security).into(),
-            from: target.from.clone(),
-            to: target.to.clone(),
-            username: target.username.clone(),
-            password_file: target.password_file.clone(),
-            password_secret: target.password_secret.clone(),
-        }
-    }
+outgoing!(EmailTarget => v1::EmailReceiver {
+    host, port, security, from, to, username, password_file, password_secret,
+});
+
+// Without the receivers of the alert.
+outgoing! {
+    Alert => v1::Alert { labels, annotations, phase, value, since, fired_at, resolved_at }
+    to_wire(alert) { ..Self::default() }
 }
 
-impl From<&Alert> for v1::Alert {
-    /// Without the receivers of the alert.
-    fn from(alert: &Alert) -> Self {
-        Self {
-            labels: alert.labels.clone().into_iter().collect(),
-            annotations: alert.annotations.clone().into_iter().collect(),
-            phase: v1::AlertPhase::from(alert.phase).into(),
-            value: alert.value.clone(),
-            since: Some(timestamp_to_wire(alert.since)),
-            fired_at: alert.fired_at.map(timestamp_to_wire),
-            resolved_at: alert.resolved_at.map(timestamp_to_wire),
-            ..Self::default()
-        }
-    }
-}
-
-impl From<&Silence> for v1::Silence {
-    fn from(silence: &Silence) -> Self {
-        Self {
-            id: silence.id.to_string(),
-            matchers: silence.matchers.clone(),
-            starts_at: Some(timestamp_to_wire(silence.starts_at)),
-            ends_at: Some(timestamp_to_wire(silence.ends_at)),
-            author: silence.author.clone(),
-            comment: silence.comment.clone(),
-        }
-    }
+outgoing! {
+    Silence => v1::Silence { matchers, starts_at, ends_at, author, comment }
+    to_wire(silence) { id: silence.id.to_string() }
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use super::{
     field_reader::{self, FieldReader},
     maintenance,
     mirrored::WireEnum,
-    networking, timestamp_to_wire,
+    networking,
 };
 use crate::v1;
 
@@ -91,13 +91,7 @@ fn entry_point(found: &mut Violations, wire: v1::EntryPointConfig) -> EntryPoint
     EntryPointConfig { provider, names, options, secret, ttl, private }
 }
 
-impl From<&EntryPointConfig> for v1::EntryPointConfig {
-    fn from(config: &EntryPointConfig) -> Self {
-        let EntryPointConfig { provider, names, options, secret, ttl, private } = config.clone();
-        let [provider, secret] = [provider, secret].map(Option::unwrap_or_default);
-        Self { provider, names, options, secret, ttl: ttl.map(duration_to_wire), private }
-    }
-}
+outgoing!(EntryPointConfig => v1::EntryPointConfig { provider, names, options, secret, ttl, private });
 
 fn weights(found: &mut Violations, wire: &v1::ScoreWeights) -> ScoreWeights {
     let mut read = |name: &str, text: &str| -> Option<ScoreWeight> {
@@ -143,12 +137,7 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
                 utilisation: text(weights.utilisation),
             }),
             preemption_gap: scheduling.preemption_gap.map(u32::from),
-            rebalance: (rebalance != RebalanceConfig::default()).then(|| v1::RebalanceConfig {
-                enabled: rebalance.enabled,
-                interval: rebalance.interval.map(duration_to_wire),
-                min_gain_percent: rebalance.min_gain_percent,
-                max_moves: rebalance.max_moves,
-            }),
+            rebalance: (rebalance != RebalanceConfig::default()).then(|| rebalance.into()),
         };
         let networking = v1::NetworkingConfig::from(&config.networking);
         let monitoring = config.monitoring;
@@ -191,6 +180,7 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
     }
 }
 
+outgoing!(RebalanceConfig => v1::RebalanceConfig { enabled, interval, min_gain_percent, max_moves });
 mirror!(AcmeConfig <=> v1::AcmeConfig { agree, dns_only, email, directory, ca, dns_provider, dns_secret });
 mirror!(ConsoleConfig <=> v1::ConsoleConfig { host, certificate });
 mirror!(SizingConfig <=> v1::SizingConfig { enabled, heal_spread });
@@ -216,15 +206,11 @@ impl From<RebalanceGoal> for v1::RebalanceGoal {
     }
 }
 
-impl From<&RebalanceRun> for v1::RebalanceRun {
-    fn from(run: &RebalanceRun) -> Self {
-        Self {
-            goal: v1::RebalanceGoal::from(run.goal).into(),
-            service_id: run.service.map(|service| service.to_string()).unwrap_or_default(),
-            cause: run.cause.clone(),
-            started_at: Some(timestamp_to_wire(run.started_at)),
-            moves: run.moves,
-        }
+outgoing! {
+    RebalanceRun => v1::RebalanceRun { cause, started_at, moves }
+    to_wire(run) {
+        goal: v1::RebalanceGoal::from(run.goal).into(),
+        service_id: run.service.map(|service| service.to_string()).unwrap_or_default(),
     }
 }
 

@@ -14,14 +14,9 @@ impl From<v1::ConfigSpec> for ConfigSpec {
     }
 }
 
-impl From<&ConfigSpec> for v1::ConfigSpec {
-    fn from(spec: &ConfigSpec) -> Self {
-        Self {
-            name: spec.name.clone(),
-            labels: spec.labels.clone().into_iter().collect(),
-            content: spec.content.to_vec().into(),
-        }
-    }
+outgoing! {
+    ConfigSpec => v1::ConfigSpec { name, labels }
+    to_wire(spec) { content: spec.content.to_vec().into() }
 }
 
 // An invalid id counts as absent, because the masters look up the name anyway.

@@ -15,18 +15,14 @@ use super::{
 };
 use crate::v1;
 
-impl From<&EndpointsUpdate> for v1::EndpointsUpdate {
-    fn from(update: &EndpointsUpdate) -> Self {
-        Self {
-            term: update.term,
-            generation: update.generation,
-            from_generation: update.from,
-            services: update.services.iter().map(v1::ServiceEndpoints::from).collect(),
-            removals: update.removals.iter().map(ServiceId::to_string).collect(),
-            labels: update.labels.as_ref().map(|labels| v1::NodeLabels {
-                labels: labels.iter().map(|(label, value)| (label.clone(), value.clone())).collect(),
-            }),
-        }
+outgoing! {
+    EndpointsUpdate => v1::EndpointsUpdate { term, generation, from as from_generation }
+    to_wire(update) {
+        services: update.services.iter().map(v1::ServiceEndpoints::from).collect(),
+        removals: update.removals.iter().map(ServiceId::to_string).collect(),
+        labels: update.labels.as_ref().map(|labels| v1::NodeLabels {
+            labels: labels.iter().map(|(label, value)| (label.clone(), value.clone())).collect(),
+        }),
     }
 }
 
@@ -58,21 +54,16 @@ impl From<v1::EndpointsUpdate> for EndpointsUpdate {
     }
 }
 
-impl From<&ServiceEndpoints> for v1::ServiceEndpoints {
-    fn from(service: &ServiceEndpoints) -> Self {
-        Self {
-            service_id: service.service.to_string(),
-            service_name: service.name.clone(),
-            stack: service.stack.clone(),
-            aliases: service.aliases.clone(),
-            route_keys_on_disk: service.route_keys_on_disk,
-            port_claim: service.port_claim,
-            virtual_address: service.address.map(|address| address.to_string()).unwrap_or_default(),
-            policy: Some((&service.policy).into()),
-            ports: service.ports.iter().map(v1::BalancedPort::from).collect(),
-            routes: service.routes.iter().map(v1::Route::from).collect(),
-            all_routes: Vec::new(),
-        }
+outgoing! {
+    ServiceEndpoints => v1::ServiceEndpoints {
+        name as service_name, stack, aliases, route_keys_on_disk, port_claim, ports,
+    }
+    to_wire(service) {
+        service_id: service.service.to_string(),
+        virtual_address: service.address.map(|address| address.to_string()).unwrap_or_default(),
+        policy: Some((&service.policy).into()),
+        routes: service.routes.iter().map(v1::Route::from).collect(),
+        all_routes: Vec::new(),
     }
 }
 
@@ -113,16 +104,11 @@ mirror_checked!(BalancedPort <=> v1::BalancedPort {
     container_port, protocol, published as published_port, endpoints,
 });
 
-impl From<&Endpoint> for v1::BalancedEndpoint {
-    fn from(endpoint: &Endpoint) -> Self {
-        Self {
-            instance_id: endpoint.instance.to_string(),
-            host: endpoint.host.clone(),
-            port: endpoint.port.into(),
-            weight: endpoint.weight,
-            node_id: endpoint.place.as_ref().map(|place| place.node.to_string()).unwrap_or_default(),
-            zone: endpoint.place.as_ref().map(|place| place.zone.clone()).unwrap_or_default(),
-        }
+outgoing! {
+    Endpoint => v1::BalancedEndpoint { instance as instance_id, host, port, weight }
+    to_wire(endpoint) {
+        node_id: endpoint.place.as_ref().map(|place| place.node.to_string()).unwrap_or_default(),
+        zone: endpoint.place.as_ref().map(|place| place.zone.clone()).unwrap_or_default(),
     }
 }
 

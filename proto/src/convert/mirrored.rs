@@ -81,7 +81,7 @@ macro_rules! field {
 /// Implements `From` in both directions. As a field, an absent message counts as an empty one.
 macro_rules! mirror {
     ($domain:ident <=> $wire:ty { $($field:ident $(as $name:ident)?),* $(,)? }) => {
-        outgoing!($domain => $wire { $($field $(as $name)?),* } value {});
+        outgoing!($domain => $wire { $($field $(as $name)?),* });
 
         impl From<$wire> for $domain {
             fn from(wire: $wire) -> Self {
@@ -107,7 +107,7 @@ macro_rules! mirror_checked {
         to_wire($value:ident) { $($to:tt)* }
         from_wire($sent:ident) { $($own:ident: $from:expr),* $(,)? }
     ) => {
-        outgoing!($domain => $wire { $($field $(as $name)?),* } $value { $($to)* });
+        outgoing!($domain => $wire { $($field $(as $name)?),* } to_wire($value) { $($to)* });
 
         impl TryFrom<$wire> for $domain {
             type Error = $crate::InvalidMessage;
@@ -160,8 +160,15 @@ macro_rules! mirror_enum {
     };
 }
 
+/// Implements `From` for outgoing messages only, where incoming ones need defaults or a list of violations.
 macro_rules! outgoing {
-    ($domain:ident => $wire:ty { $($field:ident $(as $name:ident)?),* } $value:ident { $($to:tt)* }) => {
+    ($domain:ident => $wire:ty { $($fields:tt)* }) => {
+        outgoing!($domain => $wire { $($fields)* } to_wire(value) {});
+    };
+    (
+        $domain:ident => $wire:ty { $($field:ident $(as $name:ident)?),* $(,)? }
+        to_wire($value:ident) { $($to:tt)* }
+    ) => {
         impl From<&$domain> for $wire {
             fn from($value: &$domain) -> Self {
                 $(let $field = $crate::convert::mirrored::Field::to_wire(&$value.$field);)*
@@ -224,6 +231,7 @@ field!(Option<u16>, u32, |number| number.unwrap_or(0).into(), |name, wire| {
     port(name, wire).map(|number| Some(number).filter(|number| *number > 0))
 });
 
+field!(u32, Option<u32>, |number| Some(*number), |name, wire| required(name, wire));
 field!(u16, u32, |number| u32::from(*number), |name, wire| port(name, wire));
 field!(u8, u32, |number| u32::from(*number), |name, wire| {
     u8::try_from(wire).map_err(|error| InvalidMessage::invalid(name, error))

@@ -63,15 +63,11 @@ pub(super) fn of_cluster(found: &mut Violations, wire: &v1::NetworkingConfig) ->
     }
 }
 
-impl From<&NetworkingConfig> for v1::NetworkingConfig {
-    fn from(config: &NetworkingConfig) -> Self {
-        Self {
-            service_addresses: config.service_addresses.map(|range| range.to_string()).unwrap_or_default(),
-            mode: config.mode.map_or(v1::NetworkMode::Unspecified, Into::into).into(),
-            encryption: config.encryption,
-            route_keys_on_disk: config.route_keys_on_disk,
-            mtu: config.mtu.map(Into::into),
-            instance_addresses: config.instance_addresses.iter().map(ToString::to_string).collect(),
-        }
+outgoing! {
+    NetworkingConfig => v1::NetworkingConfig { encryption, route_keys_on_disk, mtu }
+    to_wire(config) {
+        service_addresses: config.service_addresses.map(|range| range.to_string()).unwrap_or_default(),
+        mode: config.mode.map_or(v1::NetworkMode::Unspecified, Into::into).into(),
+        instance_addresses: config.instance_addresses.iter().map(ToString::to_string).collect(),
     }
 }

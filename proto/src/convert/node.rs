@@ -14,22 +14,14 @@ const MAX_NAME: usize = 63;
 mirror_enum!(Availability <=> v1::Availability { Active, Paused, Drained });
 mirror_enum!(Liveness <=> v1::Liveness { Ready, Unknown, Down });
 
-impl From<&NodeDescription> for v1::NodeDescription {
-    fn from(description: &NodeDescription) -> Self {
-        Self {
-            name: description.name.clone(),
-            address: description.address.clone(),
-            labels: description.labels.clone().into_iter().collect(),
-            capacity: Some(description.capacity.into()),
-            reserved: Some(description.reserved.into()),
-            os: description.platform.os.clone(),
-            arch: description.platform.arch.clone(),
-            agent_version: description.agent_version.clone(),
-            runtime_version: description.runtime_version.clone(),
-            generic: description.generic.iter().map(v1::GenericResource::from).collect(),
-            balances: description.balances,
-            pids: description.pids,
-        }
+outgoing! {
+    NodeDescription => v1::NodeDescription {
+        name, address, labels, capacity, reserved, agent_version, runtime_version, balances, pids,
+    }
+    to_wire(description) {
+        os: description.platform.os.clone(),
+        arch: description.platform.arch.clone(),
+        generic: description.generic.iter().map(v1::GenericResource::from).collect(),
     }
 }
 

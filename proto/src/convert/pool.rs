@@ -23,6 +23,9 @@ mirror!(HetznerProvider <=> v1::HetznerProvider {
 });
 mirror!(PoolPackage <=> v1::PoolPackage { url, sha256 });
 mirror!(PoolLimits <=> v1::PoolLimits { cpu_millis, memory_bytes, added_per_hour, removed_per_hour });
+outgoing!(PoolPace => v1::PoolPace {
+    cooldown, quiet, provision_timeout, call_timeout, backoff, headroom_percent, repair_after, billing_period,
+});
 mirror_enum!(PoolPhase <=> v1::PoolPhase { Asked, Arriving, Joined, Cordoned, Draining, Deleting });
 
 impl TryFrom<v1::PoolSpec> for PoolSpec {
@@ -108,7 +111,6 @@ impl From<&PoolSpec> for v1::PoolSpec {
             ProviderSpec::Hetzner(settings) => Provider::Hetzner(settings.into()),
         };
         let (template, limits, pace) = (&spec.template, spec.limits, spec.pace);
-        let wire = |duration: Option<Duration>| duration.map(duration_to_wire);
         Self {
             name: spec.name.clone(),
             provider: Some(v1::PoolProvider { provider: Some(provider) }),
@@ -127,46 +129,22 @@ impl From<&PoolSpec> for v1::PoolSpec {
             cost_micro: spec.exact_cost.map(|cost| cost.0),
             package: spec.package.as_ref().map(Into::into),
             limits: (limits != PoolLimits::default()).then(|| limits.into()),
-            pace: (pace != PoolPace::default()).then(|| v1::PoolPace {
-                cooldown: wire(pace.cooldown),
-                quiet: wire(pace.quiet),
-                provision_timeout: wire(pace.provision_timeout),
-                call_timeout: wire(pace.call_timeout),
-                backoff: wire(pace.backoff),
-                headroom_percent: pace.headroom_percent,
-                repair_after: wire(pace.repair_after),
-                billing_period: wire(pace.billing_period),
-            }),
+            pace: (pace != PoolPace::default()).then(|| pace.into()),
         }
     }
 }
 
-impl From<&PoolNode> for v1::PoolNode {
-    fn from(node: &PoolNode) -> Self {
-        Self {
-            name: node.name.clone(),
-            provider_id: node.provider_id.clone().unwrap_or_default(),
-            phase: v1::PoolPhase::from(node.phase).into(),
-            node_id: node.node.map(|id| id.to_string()).unwrap_or_default(),
-            asked_at: Some(timestamp_to_wire(node.asked_at)),
-            phase_at: Some(timestamp_to_wire(node.phase_at)),
-            reason: node.reason.clone(),
-            outdated: node.retirement == Some(Retirement::Outdated),
-            unverified: node.unverified,
-            replaces: node.replaces.clone().unwrap_or_default(),
-        }
+outgoing! {
+    PoolNode => v1::PoolNode { name, provider_id, phase, asked_at, phase_at, reason, unverified, replaces }
+    to_wire(node) {
+        node_id: node.node.map(|id| id.to_string()).unwrap_or_default(),
+        outdated: node.retirement == Some(Retirement::Outdated),
     }
 }
 
-impl From<&PoolAction> for v1::PoolAction {
-    fn from(action: &PoolAction) -> Self {
-        Self {
-            at: Some(timestamp_to_wire(action.at)),
-            kind: action.kind.name().to_owned(),
-            node: action.node.clone(),
-            reason: action.reason.clone(),
-        }
-    }
+outgoing! {
+    PoolAction => v1::PoolAction { at, node, reason }
+    to_wire(action) { kind: action.kind.name().to_owned() }
 }
 
 /// Without the etag and what only the leader knows.

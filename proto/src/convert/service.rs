@@ -38,15 +38,7 @@ mirror!(SizingPolicy <=> v1::SizingPolicy { min, max });
 mirror_enum!(PullPolicy <=> v1::PullPolicy { ByTag as Unspecified, Always, Missing, Never });
 mirror_enum!(MountKind <=> v1::MountKind { Bind, Volume, Tmpfs, Files });
 mirror_enum!(RestartCondition <=> v1::RestartCondition { Any, OnFailure, None });
-
-fn availability(reader: &mut FieldReader<'_>, number: i32) -> ServiceAvailability {
-    match reader.known("spec.availability", number, v1::ServiceAvailability::try_from(number)) {
-        Some(v1::ServiceAvailability::High) => ServiceAvailability::High,
-        Some(v1::ServiceAvailability::Standard | v1::ServiceAvailability::Unspecified) | None => {
-            ServiceAvailability::Standard
-        }
-    }
-}
+mirror_enum!(ServiceAvailability <=> v1::ServiceAvailability { Standard, High });
 
 impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     type Error = Violations;
@@ -60,7 +52,8 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
         if mode.is_job() && restart_policy.condition == i32::from(v1::RestartCondition::Unspecified) {
             restart_policy.condition = v1::RestartCondition::OnFailure.into();
         }
-        let availability = availability(&mut reader, wire.availability);
+        let availability =
+            reader.variant("spec.availability", wire.availability).unwrap_or(ServiceAvailability::Standard);
         let [update, rollback] = [false, true].map(|is_rollback| availability.default_policy(is_rollback));
         let spec = Self {
             name: wire.name,
@@ -344,62 +337,34 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
     }
 }
 
-impl From<&ContainerSpec> for v1::ContainerSpec {
-    fn from(container: &ContainerSpec) -> Self {
+outgoing! {
+    ContainerSpec => v1::ContainerSpec {
+        pull as pull_policy, image, entrypoint, command, environment, removed_environment, labels, user,
+        working_dir, stop_signal, stop_grace, hostname, init, read_only, tty, stdin_open, cap_add, cap_drop,
+        groups, extra_hosts, dns, dns_search, dns_options, sysctls, ulimits, no_new_privileges, attached,
+        configs,
+    }
+    to_wire(container) {
+        mounts: container.mounts.iter().map(v1::Mount::from).collect(),
         // An inherited test has its own field, because a `healthcheck` without a test is invalid.
-        let check = container.healthcheck.as_deref().map(v1::Healthcheck::from);
-        Self {
-            pull_policy: v1::PullPolicy::from(container.pull).into(),
-            image: container.image.clone(),
-            entrypoint: container.entrypoint.clone(),
-            command: container.command.clone(),
-            environment: container.environment.clone().into_iter().collect(),
-            removed_environment: container.removed_environment.iter().cloned().collect(),
-            labels: container.labels.clone().into_iter().collect(),
-            user: container.user.clone(),
-            working_dir: container.working_dir.clone(),
-            mounts: container.mounts.iter().map(v1::Mount::from).collect(),
-            image_healthcheck: check.clone().filter(|check| check.test.is_none()),
-            healthcheck: check.filter(|check| check.test.is_some()).map(Box::new),
-            probes: (!container.probes.is_empty()).then(|| Box::new((&container.probes).into())),
-            stop_signal: container.stop_signal.clone(),
-            stop_grace: Some(duration_to_wire(container.stop_grace)),
-            hostname: container.hostname.clone(),
-            init: container.init,
-            read_only: container.read_only,
-            tty: container.tty,
-            stdin_open: container.stdin_open,
-            cap_add: container.cap_add.clone(),
-            cap_drop: container.cap_drop.clone(),
-            groups: container.groups.clone(),
-            extra_hosts: container.extra_hosts.clone(),
-            dns: container.dns.clone(),
-            dns_search: container.dns_search.clone(),
-            dns_options: container.dns_options.clone(),
-            sysctls: container.sysctls.clone().into_iter().collect(),
-            ulimits: container.ulimits.iter().map(v1::Ulimit::from).collect(),
-            shm_bytes: container.shm_bytes.unwrap_or_default(),
-            no_new_privileges: container.no_new_privileges,
-            host_access: container.host_access.as_deref().map(Into::into),
-            options: container.options.as_deref().map(Into::into),
-            attached: container.attached,
-            configs: container.configs.iter().map(v1::ConfigMount::from).collect(),
-            logging: container.logging.as_ref().map(|logging| Box::new(logging.into())),
-            oom_score_adj: container.oom_score_adj,
-        }
+        image_healthcheck: check_to_wire(container).filter(|check| check.test.is_none()),
+        healthcheck: check_to_wire(container).filter(|check| check.test.is_some()).map(Box::new),
+        probes: (!container.probes.is_empty()).then(|| Box::new((&container.probes).into())),
+        shm_bytes: container.shm_bytes.unwrap_or_default(),
+        host_access: container.host_access.as_deref().map(Into::into),
+        options: container.options.as_deref().map(Into::into),
+        logging: container.logging.as_ref().map(|logging| Box::new(logging.into())),
+        oom_score_adj: container.oom_score_adj,
     }
 }
 
-impl From<&Mount> for v1::Mount {
-    fn from(mount: &Mount) -> Self {
-        Self {
-            kind: v1::MountKind::from(mount.kind).into(),
-            source: mount.source.clone(),
-            target: mount.target.clone(),
-            read_only: mount.read_only,
-            options: (mount.options != MountOptions::default()).then(|| (&mount.options).into()),
-        }
-    }
+fn check_to_wire(container: &ContainerSpec) -> Option<v1::Healthcheck> {
+    container.healthcheck.as_deref().map(Into::into)
+}
+
+outgoing! {
+    Mount => v1::Mount { kind, source, target, read_only }
+    to_wire(mount) { options: (mount.options != MountOptions::default()).then(|| (&mount.options).into()) }
 }
 
 impl From<&Healthcheck> for v1::Healthcheck {
@@ -423,19 +388,11 @@ impl From<&Healthcheck> for v1::Healthcheck {
     }
 }
 
-impl From<&RestartPolicy> for v1::RestartPolicy {
-    fn from(restart: &RestartPolicy) -> Self {
-        Self {
-            condition: v1::RestartCondition::from(restart.condition).into(),
-            delay: restart.delay.map(duration_to_wire),
-            max_attempts: restart.max_attempts,
-            window: (!restart.window.is_zero()).then(|| duration_to_wire(restart.window)),
-            max_delay: restart.max_delay.map(duration_to_wire),
-            reset_after: restart.reset_after.map(duration_to_wire),
-            only_servers: restart.only_servers,
-            unhealthy_after: restart.unhealthy_after.map(duration_to_wire),
-        }
+outgoing! {
+    RestartPolicy => v1::RestartPolicy {
+        condition, delay, max_attempts, max_delay, reset_after, only_servers, unhealthy_after,
     }
+    to_wire(restart) { window: (!restart.window.is_zero()).then(|| duration_to_wire(restart.window)) }
 }
 
 impl From<&PortSpec> for v1::PortSpec {

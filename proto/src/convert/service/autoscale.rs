@@ -21,6 +21,7 @@ const MAX_NUMBER: f64 = 1e12;
 
 mirror_enum!(AutoscaleMode <=> v1::AutoscaleMode { Reactive, Predictive, Hybrid, Schedule, Off });
 mirror_enum!(RateSelect <=> v1::RateSelect { Max, Min, Disabled });
+outgoing!(ScheduledFloor => v1::ScheduledFloor { cron, time_zone, lasts, min });
 
 /// Reads the policy in the field `at`, such as `spec.autoscale`.
 pub(super) fn autoscale_policy(
@@ -261,16 +262,7 @@ impl From<&AutoscalePolicy> for v1::AutoscalePolicy {
             burst_window: Some(duration_to_wire(policy.burst.window)),
             activation: Some(policy.activation),
             warm_up: Some(duration_to_wire(policy.warm_up)),
-            floors: policy
-                .floors
-                .iter()
-                .map(|floor| v1::ScheduledFloor {
-                    cron: floor.cron.clone(),
-                    time_zone: floor.time_zone.clone(),
-                    lasts: Some(duration_to_wire(floor.lasts)),
-                    min: floor.min,
-                })
-                .collect(),
+            floors: policy.floors.iter().map(Into::into).collect(),
             forecast: Some(v1::ForecastPolicy {
                 quantile: Some(number(policy.forecast.quantile_permille.into())),
                 horizon: policy.forecast.horizon.map(duration_to_wire),

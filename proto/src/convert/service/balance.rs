@@ -144,17 +144,7 @@ fn check(
     }
 }
 
-impl From<&ActiveCheck> for v1::ActiveCheck {
-    fn from(check: &ActiveCheck) -> Self {
-        Self {
-            path: check.path.clone().unwrap_or_default(),
-            interval: Some(duration_to_wire(check.interval)),
-            timeout: Some(duration_to_wire(check.timeout)),
-            fall: Some(check.fall),
-            rise: Some(check.rise),
-        }
-    }
-}
+outgoing!(ActiveCheck => v1::ActiveCheck { path, interval, timeout, fall, rise });
 
 fn trusted(reader: &mut FieldReader<'_>, leaf: &str, wire: &[String]) -> Vec<Cidr> {
     let mut found = Vec::with_capacity(wire.len());

@@ -116,32 +116,19 @@ impl From<&TopologySpread> for v1::TopologySpread {
     }
 }
 
-impl From<&Affinity> for v1::Affinity {
-    fn from(affinity: &Affinity) -> Self {
-        Self {
-            service: affinity.service.clone(),
-            key: affinity.key.to_string(),
-            direction: affinity.direction.number(),
-            weight: affinity.weight.map(u32::from),
-        }
-    }
+outgoing! {
+    Affinity => v1::Affinity { service, direction, weight }
+    to_wire(affinity) { key: affinity.key.to_string() }
 }
 
-impl From<&GenericRequest> for v1::GenericRequest {
-    fn from(request: &GenericRequest) -> Self {
-        Self {
-            name: request.name.clone(),
-            count: Some(request.count.into()),
-            millis: Some(request.millis.into()),
-            models: request.models.clone(),
-        }
-    }
+outgoing! {
+    GenericRequest => v1::GenericRequest { name, models }
+    to_wire(request) { count: Some(request.count.into()), millis: Some(request.millis.into()) }
 }
 
-impl From<&GenericResource> for v1::GenericResource {
-    fn from(resource: &GenericResource) -> Self {
-        Self { name: resource.name.clone(), model: resource.model.clone(), count: resource.count.into() }
-    }
+outgoing! {
+    GenericResource => v1::GenericResource { name, model }
+    to_wire(resource) { count: resource.count.into() }
 }
 
 impl TryFrom<v1::GenericResource> for GenericResource {

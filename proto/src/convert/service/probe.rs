@@ -1,7 +1,5 @@
 //! Conversions of probes. Users write them, so every violation is reported, by field path.
 
-use std::time::Duration;
-
 use skein_common::service::{
     DEFAULT_PROBE_INTERVAL, DEFAULT_PROBE_RETRIES, DEFAULT_PROBE_START_INTERVAL, DEFAULT_PROBE_TIMEOUT,
     Probe, ProbeKind, ProbeTest, Probes,
@@ -73,18 +71,11 @@ impl From<&Probes> for v1::Probes {
     }
 }
 
-impl From<&Probe> for v1::Probe {
-    fn from(probe: &Probe) -> Self {
-        let duration = |value: Duration| Some(duration_to_wire(value));
-        Self {
-            test: Some((&probe.test).into()),
-            interval: duration(probe.interval),
-            timeout: duration(probe.timeout),
-            retries: probe.retries,
-            successes: probe.successes,
-            start_period: (!probe.start_period.is_zero()).then(|| duration_to_wire(probe.start_period)),
-            start_interval: duration(probe.start_interval),
-        }
+outgoing! {
+    Probe => v1::Probe { interval, timeout, retries, successes, start_interval }
+    to_wire(probe) {
+        test: Some((&probe.test).into()),
+        start_period: (!probe.start_period.is_zero()).then(|| duration_to_wire(probe.start_period)),
     }
 }
 

@@ -6,7 +6,7 @@ use skein_common::{
 };
 
 use super::{FieldReader, route_rules::rules};
-use crate::{convert::duration_to_wire, v1};
+use crate::v1;
 
 pub(crate) fn routes(reader: &mut FieldReader<'_>, field: &str, wire: Vec<v1::Route>) -> Vec<Route> {
     wire.into_iter()
@@ -40,21 +40,15 @@ fn route(reader: &mut FieldReader<'_>, field: &str, wire: v1::Route) -> Route {
     }
 }
 
-impl From<&Route> for v1::Route {
-    fn from(route: &Route) -> Self {
-        Self {
-            host: route.host.clone(),
-            path: route.path.clone(),
-            port: route.port.into(),
-            listen: route.listen.into(),
-            tls: route.tls.as_ref().map(|tls| v1::RouteTls {
-                certificate: (tls.certificate != ConfigRef::named("")).then(|| (&tls.certificate).into()),
-                acme: tls.acme.as_ref().map(|acme| v1::RouteAcme { thumbprint: acme.thumbprint.clone() }),
-                key: tls.key.as_ref().map(v1::ConfigRef::from),
-                redirect_from: tls.redirect_from.unwrap_or(0).into(),
-            }),
-            request_timeout: route.request_timeout.map(duration_to_wire),
-            rules: (!route.rules.is_empty()).then(|| (&route.rules).into()),
-        }
+outgoing! {
+    Route => v1::Route { host, path, port, listen, request_timeout }
+    to_wire(route) {
+        tls: route.tls.as_ref().map(|tls| v1::RouteTls {
+            certificate: (tls.certificate != ConfigRef::named("")).then(|| (&tls.certificate).into()),
+            acme: tls.acme.as_ref().map(|acme| v1::RouteAcme { thumbprint: acme.thumbprint.clone() }),
+            key: tls.key.as_ref().map(v1::ConfigRef::from),
+            redirect_from: tls.redirect_from.unwrap_or(0).into(),
+        }),
+        rules: (!route.rules.is_empty()).then(|| (&route.rules).into()),
     }
 }

@@ -6,7 +6,7 @@ use skein_common::service::{
 };
 
 use super::FieldReader;
-use crate::{convert::duration_to_wire, v1};
+use crate::v1;
 
 mirror_enum!(ConcurrencyPolicy <=> v1::Concurrency { Allow, Forbid, Replace });
 mirror_enum!(MissedRuns <=> v1::MissedRuns { RunOnce, Skip });
@@ -27,20 +27,9 @@ pub(super) fn schedule(reader: &mut FieldReader<'_>, wire: v1::Schedule) -> Sche
     }
 }
 
-impl From<&Schedule> for v1::Schedule {
-    fn from(schedule: &Schedule) -> Self {
-        Self {
-            cron: schedule.cron.clone(),
-            time_zone: schedule.time_zone.clone(),
-            concurrency: v1::Concurrency::from(schedule.concurrency).into(),
-            missed: v1::MissedRuns::from(schedule.missed).into(),
-            starting_deadline: schedule.starting_deadline.map(duration_to_wire),
-            suspend: schedule.suspend,
-            keep_completed: Some(schedule.keep_completed),
-            keep_failed: Some(schedule.keep_failed),
-        }
-    }
-}
+outgoing!(Schedule => v1::Schedule {
+    cron, time_zone, concurrency, missed, starting_deadline, suspend, keep_completed, keep_failed,
+});
 
 pub(super) fn dependencies(reader: &mut FieldReader<'_>, wire: Vec<v1::Dependency>) -> Vec<Dependency> {
     let dependency = |(position, wire): (usize, v1::Dependency)| {
@@ -51,9 +40,4 @@ pub(super) fn dependencies(reader: &mut FieldReader<'_>, wire: Vec<v1::Dependenc
     wire.into_iter().enumerate().map(dependency).collect()
 }
 
-impl From<&Dependency> for v1::Dependency {
-    fn from(dependency: &Dependency) -> Self {
-        let condition = v1::DependencyCondition::from(dependency.condition);
-        Self { service: dependency.service.clone(), condition: condition.into() }
-    }
-}
+outgoing!(Dependency => v1::Dependency { service, condition });

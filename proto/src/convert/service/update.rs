@@ -44,21 +44,14 @@ pub(super) fn update_policy(
     }
 }
 
-impl From<&UpdatePolicy> for v1::UpdatePolicy {
-    fn from(policy: &UpdatePolicy) -> Self {
-        Self {
-            parallelism: Some(policy.parallelism),
-            order: v1::UpdateOrder::from(policy.order).into(),
-            delay: Some(duration_to_wire(policy.delay)),
-            monitor: Some(duration_to_wire(policy.monitoring_period())),
-            explicit_monitor: policy.has_monitor_mark(),
-            max_failure_permille: policy.max_failure_permille.into(),
-            failure_action: v1::FailureAction::from(policy.failure_action).into(),
-            progress_deadline: Some(duration_to_wire(policy.progress_deadline)),
-            canary: policy.canary,
-            auto_promote: policy.auto_promote,
-            ignore_traffic: policy.ignores_traffic,
-        }
+outgoing! {
+    UpdatePolicy => v1::UpdatePolicy {
+        parallelism, order, delay, max_failure_permille, failure_action, progress_deadline, canary,
+        auto_promote, ignores_traffic as ignore_traffic,
+    }
+    to_wire(policy) {
+        monitor: Some(duration_to_wire(policy.monitoring_period())),
+        explicit_monitor: policy.has_monitor_mark(),
     }
 }
 
