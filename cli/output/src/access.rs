@@ -1,10 +1,9 @@
 //! Table rows for users, tokens and secrets, and new tokens.
 
 use serde_json::Value;
-use skein_common::Timestamp;
 use skein_proto::v1::{CreateTokenResponse, GetCallerResponse, Role, Secret, Token, User};
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{TableRow, json, text};
 
 /// Describes what a user may do: `deployer for shop, blog*; may use bind-mounts`.
 pub fn rights(user: &User) -> String {
@@ -24,18 +23,15 @@ fn privileges(user: &User) -> Vec<String> {
 }
 
 impl TableRow for User {
-    const COLUMNS: &'static [Column] =
-        &[column("NAME"), column("ROLE"), column("STACKS"), column("MAY USE"), column("READS")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        vec![
-            self.name.clone(),
-            text::enum_word(self.role().as_str_name(), "ROLE_"),
-            self.stacks.join(","),
-            privileges(self).join(","),
-            if self.restricted { "own stacks" } else { "all stacks" }.to_owned(),
+    columns!(|user, _| {
+        [
+            column("NAME", user.name.clone()),
+            column("ROLE", text::enum_word(user.role().as_str_name(), "ROLE_")),
+            column("STACKS", user.stacks.join(",")),
+            column("MAY USE", privileges(user).join(",")),
+            column("READS", if user.restricted { "own stacks" } else { "all stacks" }.to_owned()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.name.clone()
@@ -47,12 +43,6 @@ impl TableRow for User {
 }
 
 impl TableRow for GetCallerResponse {
-    const COLUMNS: &'static [Column] = &[];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        Vec::new()
-    }
-
     fn name(&self) -> String {
         self.user.as_ref().map(|user| user.name.clone()).unwrap_or_default()
     }
@@ -63,30 +53,19 @@ impl TableRow for GetCallerResponse {
 }
 
 impl TableRow for Token {
-    const COLUMNS: &'static [Column] = &[
-        column("ID"),
-        column("FOR"),
-        column("USER"),
-        column("USES LEFT"),
-        column("EXPIRES IN"),
-        column("AGE"),
-        column("NODE"),
-        column("NOTE"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let left = text::instant(self.expires_at.as_ref()).map(|end| text::duration(end.since(now)));
-        vec![
-            self.id.clone(),
-            text::enum_word(self.kind().as_str_name(), "TOKEN_KIND_"),
-            self.user.clone(),
-            self.uses_left.map(|uses| uses.to_string()).unwrap_or_default(),
-            left.unwrap_or_else(|| "never".to_owned()),
-            text::age(self.created_at.as_ref(), now),
-            self.node_name.clone(),
-            self.note.clone(),
+    columns!(|token, now| {
+        let left = text::instant(token.expires_at.as_ref()).map(|end| text::duration(end.since(now)));
+        [
+            column("ID", token.id.clone()),
+            column("FOR", text::enum_word(token.kind().as_str_name(), "TOKEN_KIND_")),
+            column("USER", token.user.clone()),
+            column("USES LEFT", token.uses_left.map(|uses| uses.to_string()).unwrap_or_default()),
+            column("EXPIRES IN", left.unwrap_or_else(|| "never".to_owned())),
+            column("AGE", text::age(token.created_at.as_ref(), now)),
+            column("NODE", token.node_name.clone()),
+            column("NOTE", token.note.clone()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.id.clone()
@@ -98,12 +77,6 @@ impl TableRow for Token {
 }
 
 impl TableRow for CreateTokenResponse {
-    const COLUMNS: &'static [Column] = &[];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        Vec::new()
-    }
-
     fn name(&self) -> String {
         self.token.clone()
     }
@@ -114,25 +87,16 @@ impl TableRow for CreateTokenResponse {
 }
 
 impl TableRow for Secret {
-    const COLUMNS: &'static [Column] = &[
-        column("NAME"),
-        column("VERSION"),
-        column("CHANGED"),
-        column("AGE"),
-        wide("LABELS"),
-        column("USED BY"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        vec![
-            self.name.clone(),
-            self.version.to_string(),
-            text::age(self.updated_at.as_ref(), now),
-            text::age(self.created_at.as_ref(), now),
-            text::pairs(&self.labels),
-            self.users.join(","),
+    columns!(|secret, now| {
+        [
+            column("NAME", secret.name.clone()),
+            column("VERSION", secret.version.to_string()),
+            column("CHANGED", text::age(secret.updated_at.as_ref(), now)),
+            column("AGE", text::age(secret.created_at.as_ref(), now)),
+            wide("LABELS", text::pairs(&secret.labels)),
+            column("USED BY", secret.users.join(",")),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.name.clone()

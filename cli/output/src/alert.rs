@@ -1,13 +1,12 @@
 //! Table rows for alerts, rules, receivers and silences.
 
 use serde_json::Value;
-use skein_common::Timestamp;
 use skein_proto::{
     convert::duration_from_wire,
     v1::{Alert, AlertPhase, ReceiverStatus, RuleStatus, Silence},
 };
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{TableRow, json, text};
 
 /// Labels that have a column of their own, so they are not repeated.
 const KNOWN: [&str; 2] = ["alertname", "severity"];
@@ -26,34 +25,23 @@ fn state(alert: &Alert) -> String {
 }
 
 impl TableRow for Alert {
-    const COLUMNS: &'static [Column] = &[
-        column("ALERT"),
-        column("STATE"),
-        column("SEVERITY"),
-        column("AGE"),
-        column("ABOUT"),
-        column("SUMMARY"),
-        wide("VALUE"),
-        wide("RECEIVERS"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let since = match self.phase() {
-            AlertPhase::Resolved => self.resolved_at.as_ref(),
-            AlertPhase::Firing => self.fired_at.as_ref(),
-            AlertPhase::Pending | AlertPhase::Unspecified => self.since.as_ref(),
+    columns!(|alert, now| {
+        let since = match alert.phase() {
+            AlertPhase::Resolved => alert.resolved_at.as_ref(),
+            AlertPhase::Firing => alert.fired_at.as_ref(),
+            AlertPhase::Pending | AlertPhase::Unspecified => alert.since.as_ref(),
         };
-        vec![
-            TableRow::name(self),
-            state(self),
-            self.labels.get("severity").cloned().unwrap_or_default(),
-            text::age(since, now),
-            other_labels(self),
-            self.annotations.get("summary").cloned().unwrap_or_default(),
-            self.value.clone(),
-            self.receivers.join(","),
+        [
+            column("ALERT", TableRow::name(alert)),
+            column("STATE", state(alert)),
+            column("SEVERITY", alert.labels.get("severity").cloned().unwrap_or_default()),
+            column("AGE", text::age(since, now)),
+            column("ABOUT", other_labels(alert)),
+            column("SUMMARY", alert.annotations.get("summary").cloned().unwrap_or_default()),
+            wide("VALUE", alert.value.clone()),
+            wide("RECEIVERS", alert.receivers.join(",")),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.labels.get("alertname").cloned().unwrap_or_default()
@@ -65,31 +53,20 @@ impl TableRow for Alert {
 }
 
 impl TableRow for RuleStatus {
-    const COLUMNS: &'static [Column] = &[
-        column("RULE"),
-        column("SEVERITY"),
-        column("FOR"),
-        column("FIRING"),
-        column("PENDING"),
-        column("FROM"),
-        column("PROBLEM"),
-        wide("EXPRESSION"),
-    ];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let rule = self.rule.clone().unwrap_or_default();
+    columns!(|status, _| {
+        let rule = status.rule.clone().unwrap_or_default();
         let hold = rule.hold.and_then(|hold| duration_from_wire("for", hold).ok()).unwrap_or_default();
-        vec![
-            rule.name,
-            rule.severity,
-            if hold.is_zero() { String::new() } else { text::duration(hold) },
-            self.firing.to_string(),
-            self.pending.to_string(),
-            if self.is_default { "default pack" } else { "you" }.to_owned(),
-            self.problem.clone(),
-            rule.expr.split_whitespace().collect::<Vec<_>>().join(" "),
+        [
+            column("RULE", rule.name),
+            column("SEVERITY", rule.severity),
+            column("FOR", if hold.is_zero() { String::new() } else { text::duration(hold) }),
+            column("FIRING", status.firing.to_string()),
+            column("PENDING", status.pending.to_string()),
+            column("FROM", if status.is_default { "default pack" } else { "you" }.to_owned()),
+            column("PROBLEM", status.problem.clone()),
+            wide("EXPRESSION", rule.expr.split_whitespace().collect::<Vec<_>>().join(" ")),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.rule.clone().unwrap_or_default().name
@@ -101,18 +78,15 @@ impl TableRow for RuleStatus {
 }
 
 impl TableRow for ReceiverStatus {
-    const COLUMNS: &'static [Column] =
-        &[column("RECEIVER"), column("KIND"), column("SENT"), column("FAILED"), column("PROBLEM")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        vec![
-            self.name.clone(),
-            self.kind.clone(),
-            self.sent.to_string(),
-            self.failed.to_string(),
-            self.problem.clone(),
+    columns!(|status, _| {
+        [
+            column("RECEIVER", status.name.clone()),
+            column("KIND", status.kind.clone()),
+            column("SENT", status.sent.to_string()),
+            column("FAILED", status.failed.to_string()),
+            column("PROBLEM", status.problem.clone()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.name.clone()
@@ -124,18 +98,9 @@ impl TableRow for ReceiverStatus {
 }
 
 impl TableRow for Silence {
-    const COLUMNS: &'static [Column] = &[
-        column("ID"),
-        column("STATE"),
-        column("ENDS"),
-        column("MATCHERS"),
-        column("AUTHOR"),
-        column("COMMENT"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let ends = text::instant(self.ends_at.as_ref()).unwrap_or_default();
-        let starts = text::instant(self.starts_at.as_ref()).unwrap_or_default();
+    columns!(|silence, now| {
+        let ends = text::instant(silence.ends_at.as_ref()).unwrap_or_default();
+        let starts = text::instant(silence.starts_at.as_ref()).unwrap_or_default();
         let (state, when) = if ends <= now {
             ("expired", format!("{} ago", text::duration(now.since(ends))))
         } else if starts > now {
@@ -143,15 +108,15 @@ impl TableRow for Silence {
         } else {
             ("active", format!("in {}", text::duration(ends.since(now))))
         };
-        vec![
-            self.id.clone(),
-            state.to_owned(),
-            when,
-            self.matchers.join(" "),
-            self.author.clone(),
-            self.comment.clone(),
+        [
+            column("ID", silence.id.clone()),
+            column("STATE", state.to_owned()),
+            column("ENDS", when),
+            column("MATCHERS", silence.matchers.join(" ")),
+            column("AUTHOR", silence.author.clone()),
+            column("COMMENT", silence.comment.clone()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.id.clone()

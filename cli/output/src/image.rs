@@ -1,10 +1,9 @@
 //! Table rows for pushed images, and image references in other tables.
 
 use serde_json::Value;
-use skein_common::Timestamp;
 use skein_proto::v1::Image;
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{TableRow, json, text};
 
 /// Omits the digest of a tagged image, as `docker service ls` does.
 pub fn short(reference: &str) -> String {
@@ -18,34 +17,23 @@ pub fn version(image: &Image) -> &str {
 }
 
 impl TableRow for Image {
-    const COLUMNS: &'static [Column] = &[
-        column("STACK"),
-        column("NAME"),
-        column("VERSION"),
-        column("SIZE"),
-        wide("PLATFORM"),
-        column("AGE"),
-        column("NODES"),
-        column("USED BY"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let nodes = match self.nodes.len() {
+    columns!(|image, now| {
+        let nodes = match image.nodes.len() {
             0 => "none".to_owned(),
-            1..=4 => self.nodes.join(","),
+            1..=4 => image.nodes.join(","),
             count => text::count(count, "node"),
         };
-        vec![
-            self.stack.clone(),
-            self.name.clone(),
-            version(self).to_owned(),
-            text::bytes(self.size_bytes),
-            self.platform.clone(),
-            text::age(self.pushed_at.as_ref(), now),
-            nodes,
-            self.services.join(","),
+        [
+            column("STACK", image.stack.clone()),
+            column("NAME", image.name.clone()),
+            column("VERSION", version(image).to_owned()),
+            column("SIZE", text::bytes(image.size_bytes)),
+            wide("PLATFORM", image.platform.clone()),
+            column("AGE", text::age(image.pushed_at.as_ref(), now)),
+            column("NODES", nodes),
+            column("USED BY", image.services.join(",")),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.reference.clone()

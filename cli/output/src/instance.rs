@@ -1,44 +1,31 @@
 //! Table rows for instances.
 
 use serde_json::Value;
-use skein_common::Timestamp;
 use skein_proto::v1::{Desired, Instance, Phase, Protocol, RunState};
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{TableRow, json, text};
 
 impl TableRow for Instance {
-    const COLUMNS: &'static [Column] = &[
-        column("NAME"),
-        column("ID"),
-        column("NODE"),
-        column("DESIRED"),
-        column("PHASE"),
-        column("AGE"),
-        column("ENDPOINTS"),
-        wide("IMAGE"),
-        wide("GENERATION"),
-        wide("EXIT"),
-        wide("CONTAINER"),
-        column("MESSAGE"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let observed = self.observed.clone().unwrap_or_default();
-        vec![
-            self.name.clone(),
-            self.id.clone(),
-            self.node_name.clone(),
-            text::enum_word(self.desired().as_str_name(), "DESIRED_"),
-            phase_text(self),
-            text::age(self.created_at.as_ref(), now),
-            if self.endpoints.is_empty() { self.address.clone() } else { endpoints(self) },
-            crate::image::short(&self.image),
-            self.generation.to_string(),
-            observed.exit_code.map(|code| code.to_string()).unwrap_or_default(),
-            observed.container_id.chars().take(12).collect(),
-            message(self),
+    columns!(|instance, now| {
+        let observed = instance.observed.clone().unwrap_or_default();
+        [
+            column("NAME", instance.name.clone()),
+            column("ID", instance.id.clone()),
+            column("NODE", instance.node_name.clone()),
+            column("DESIRED", text::enum_word(instance.desired().as_str_name(), "DESIRED_")),
+            column("PHASE", phase_text(instance)),
+            column("AGE", text::age(instance.created_at.as_ref(), now)),
+            column(
+                "ENDPOINTS",
+                if instance.endpoints.is_empty() { instance.address.clone() } else { endpoints(instance) },
+            ),
+            wide("IMAGE", crate::image::short(&instance.image)),
+            wide("GENERATION", instance.generation.to_string()),
+            wide("EXIT", observed.exit_code.map(|code| code.to_string()).unwrap_or_default()),
+            wide("CONTAINER", observed.container_id.chars().take(12).collect()),
+            column("MESSAGE", message(instance)),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.name.clone()

@@ -1,37 +1,26 @@
 //! Table rows for the history of an instance.
 
 use serde_json::Value;
-use skein_common::Timestamp;
 use skein_proto::v1::{Desired, InstanceEvent};
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{TableRow, json, text};
 
 impl TableRow for InstanceEvent {
-    const COLUMNS: &'static [Column] = &[
-        column("AGE"),
-        column("ATTEMPT"),
-        column("PHASE"),
-        column("WANTED"),
-        column("ACTOR"),
-        wide("REVISION"),
-        column("CAUSE"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let wanted = match self.desired() {
+    columns!(|event, now| {
+        let wanted = match event.desired() {
             Desired::Run | Desired::Unspecified => String::new(),
             desired => text::enum_word(desired.as_str_name(), "DESIRED_"),
         };
-        vec![
-            text::age(self.at.as_ref(), now),
-            self.attempt.to_string(),
-            text::enum_word(self.phase().as_str_name(), "PHASE_"),
-            wanted,
-            self.actor.clone(),
-            self.revision.to_string(),
-            self.cause.clone(),
+        [
+            column("AGE", text::age(event.at.as_ref(), now)),
+            column("ATTEMPT", event.attempt.to_string()),
+            column("PHASE", text::enum_word(event.phase().as_str_name(), "PHASE_")),
+            column("WANTED", wanted),
+            column("ACTOR", event.actor.clone()),
+            wide("REVISION", event.revision.to_string()),
+            column("CAUSE", event.cause.clone()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.revision.to_string()

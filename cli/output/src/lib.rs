@@ -3,6 +3,23 @@
 //! Invariant: json and yaml output use the API's protobuf JSON mapping, like other gRPC tools, and a list is an array.
 //! Tables are meant for humans, and their format may change. See `terminal` in `cli` for writing the output.
 
+/// Implements `COLUMNS` and `cells` of [`TableRow`] from one list, so that each title stays with its cell.
+#[macro_export]
+macro_rules! columns {
+    (|$row:ident, $now:pat_param| {
+        $(let $name:tt $(: $type:ty)? = $value:expr;)*
+        [$($kind:ident($title:literal, $cell:expr $(,)?)),* $(,)?]
+    }) => {
+        const COLUMNS: &'static [$crate::Column] = &[$($crate::$kind($title)),*];
+
+        fn cells(&self, $now: skein_common::Timestamp) -> Vec<String> {
+            let $row = self;
+            $(let $name $(: $type)? = $value;)*
+            vec![$($cell),*]
+        }
+    };
+}
+
 pub mod access;
 pub mod alert;
 pub mod backup;
@@ -66,9 +83,12 @@ pub const fn wide(title: &'static str) -> Column {
 
 /// An object that can be shown as a row of a table.
 pub trait TableRow {
-    const COLUMNS: &'static [Column];
+    /// Empty for an object that only [`render_one`] shows.
+    const COLUMNS: &'static [Column] = &[];
     /// Returns one string per column.
-    fn cells(&self, now: Timestamp) -> Vec<String>;
+    fn cells(&self, _now: Timestamp) -> Vec<String> {
+        Vec::new()
+    }
     fn name(&self) -> String;
     fn json(&self) -> Value;
 }

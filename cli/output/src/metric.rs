@@ -1,10 +1,9 @@
 //! Formats the results of a metrics query, and the list of metrics.
 
 use serde_json::Value;
-use skein_common::Timestamp;
 use skein_proto::v1::{MetricCurve, MetricName};
 
-use super::{Column, TableRow, chart, column, json, text, wide};
+use super::{TableRow, chart, json, text};
 
 /// The label that contains the name of a series.
 const NAME: &str = "__name__";
@@ -21,21 +20,18 @@ fn series(curve: &MetricCurve) -> String {
 }
 
 impl TableRow for MetricCurve {
-    /// The name of the series is the last column, because it may be long.
-    const COLUMNS: &'static [Column] =
-        &[column("NOW"), column("MIN"), column("MAX"), column("CHART"), column("SERIES")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let finite = || self.values.iter().copied().filter(|value| !value.is_nan());
+    // The name of the series is the last column, because it may be long.
+    columns!(|curve, _| {
+        let finite = || curve.values.iter().copied().filter(|value| !value.is_nan());
         let shown = |value: Option<f64>| text::number(value.unwrap_or(f64::NAN));
-        vec![
-            shown(self.values.last().copied()),
-            shown(finite().reduce(f64::min)),
-            shown(finite().reduce(f64::max)),
-            chart::draw_sparkline(&self.values, CURVE, None),
-            series(self),
+        [
+            column("NOW", shown(curve.values.last().copied())),
+            column("MIN", shown(finite().reduce(f64::min))),
+            column("MAX", shown(finite().reduce(f64::max))),
+            column("CHART", chart::draw_sparkline(&curve.values, CURVE, None)),
+            column("SERIES", series(curve)),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         series(self)
@@ -47,18 +43,15 @@ impl TableRow for MetricCurve {
 }
 
 impl TableRow for MetricName {
-    const COLUMNS: &'static [Column] =
-        &[column("NAME"), column("KIND"), column("UNIT"), wide("LABELS"), column("MEANING")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        vec![
-            self.name.clone(),
-            self.kind.clone(),
-            self.unit.clone(),
-            self.labels.join(","),
-            self.help.clone(),
+    columns!(|name, _| {
+        [
+            column("NAME", name.name.clone()),
+            column("KIND", name.kind.clone()),
+            column("UNIT", name.unit.clone()),
+            wide("LABELS", name.labels.join(",")),
+            column("MEANING", name.help.clone()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.name.clone()

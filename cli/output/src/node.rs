@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{DataNeed, Liveness, Node, NodeCondition, NodeData, NodeDescription};
 
-use super::{Column, TableRow, column, json, maintenance, text, wide};
+use super::{Column, TableRow, json, maintenance, text};
 
 /// The data on a node that is still needed, such as `shop_db.1 (volume shop_data)`.
 #[must_use]
@@ -19,52 +19,37 @@ pub fn describe_data(data: &NodeData) -> String {
 }
 
 impl TableRow for Node {
-    const COLUMNS: &'static [Column] = &[
-        column("NAME"),
-        column("ID"),
-        column("STATE"),
-        column("AVAILABILITY"),
-        column("ADDRESS"),
-        // Without spaces, so that scripts can still split the header into columns.
-        column("CPU-RESERVED"),
-        column("MEMORY-RESERVED"),
-        column("INSTANCES"),
-        column("AGE"),
-        wide("PLATFORM"),
-        wide("RUNTIME"),
-        wide("AGENT"),
-        wide("LABELS"),
-        wide("TUNNEL"),
-        column("MESSAGE"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let description = self.description.clone().unwrap_or_default();
-        let reserved = self.reserved_by_instances.unwrap_or_default();
+    columns!(|node, now| {
+        let description = node.description.clone().unwrap_or_default();
+        let reserved = node.reserved_by_instances.unwrap_or_default();
         let (cpu, memory) = available(&description);
-        let reason = match self.liveness() {
+        let reason = match node.liveness() {
             Liveness::Ready => String::new(),
             // The reason describes the moment of the verdict.
-            _ => format!("{} ({} ago)", self.liveness_reason, text::age(self.liveness_at.as_ref(), now)),
+            _ => format!("{} ({} ago)", node.liveness_reason, text::age(node.liveness_at.as_ref(), now)),
         };
-        vec![
-            description.name.clone(),
-            self.id.clone(),
-            text::enum_word(self.liveness().as_str_name(), "LIVENESS_"),
-            text::enum_word(self.availability().as_str_name(), "AVAILABILITY_"),
-            description.address.clone(),
-            format!("{}/{}", text::cores(reserved.cpu_millis), text::cores(cpu)),
-            format!("{}/{}", text::bytes(reserved.memory_bytes), text::bytes(memory)),
-            self.instances.to_string(),
-            text::age(self.created_at.as_ref(), now),
-            format!("{}/{}", description.os, description.arch),
-            description.runtime_version.clone(),
-            description.agent_version.clone(),
-            text::pairs(&labels(self)),
-            String::new(),
-            maintenance::summary(self).unwrap_or(reason),
+        [
+            column("NAME", description.name.clone()),
+            column("ID", node.id.clone()),
+            column("STATE", text::enum_word(node.liveness().as_str_name(), "LIVENESS_")),
+            column("AVAILABILITY", text::enum_word(node.availability().as_str_name(), "AVAILABILITY_")),
+            column("ADDRESS", description.address.clone()),
+            // Without spaces, so that scripts can still split the header into columns.
+            column("CPU-RESERVED", format!("{}/{}", text::cores(reserved.cpu_millis), text::cores(cpu))),
+            column(
+                "MEMORY-RESERVED",
+                format!("{}/{}", text::bytes(reserved.memory_bytes), text::bytes(memory)),
+            ),
+            column("INSTANCES", node.instances.to_string()),
+            column("AGE", text::age(node.created_at.as_ref(), now)),
+            wide("PLATFORM", format!("{}/{}", description.os, description.arch)),
+            wide("RUNTIME", description.runtime_version.clone()),
+            wide("AGENT", description.agent_version.clone()),
+            wide("LABELS", text::pairs(&labels(node))),
+            wide("TUNNEL", String::new()),
+            column("MESSAGE", maintenance::summary(node).unwrap_or(reason)),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         name(self).to_owned()

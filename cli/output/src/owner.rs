@@ -38,11 +38,9 @@ impl TableRow for Owner {
 }
 
 impl TableRow for Exemption {
-    const COLUMNS: &'static [Column] = &[column("OBJECT"), column("IF CREATED AGAIN")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        vec![self.object.clone(), self.denial.clone()]
-    }
+    columns!(|exemption, _| {
+        [column("OBJECT", exemption.object.clone()), column("IF CREATED AGAIN", exemption.denial.clone())]
+    });
 
     fn name(&self) -> String {
         self.object.clone()

@@ -4,66 +4,52 @@ use serde_json::Value;
 use skein_common::{Timestamp, pool::HourlyCost};
 use skein_proto::v1::{Pool, PoolAction, PoolPhase, SimulatedPool, pool_provider::Provider};
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{Column, TableRow, column, json, text};
 
 impl TableRow for Pool {
-    const COLUMNS: &'static [Column] = &[
-        column("NAME"),
-        wide("ID"),
-        column("PROVIDER"),
-        column("NODES"),
-        column("MIN"),
-        column("MAX"),
-        column("COMING"),
-        column("GOING"),
-        column("NODE"),
-        column("COST"),
-        column("HOURLY"),
-        column("START"),
-        column("AGE"),
-        column("MESSAGE"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let spec = self.spec.clone().unwrap_or_default();
-        let capacity = self.node_capacity.or(spec.template.unwrap_or_default().capacity).unwrap_or_default();
-        let price = self.node_cost.parse().ok();
+    columns!(|row, now| {
+        let spec = row.spec.clone().unwrap_or_default();
+        let capacity = row.node_capacity.or(spec.template.unwrap_or_default().capacity).unwrap_or_default();
+        let price = row.node_cost.parse().ok();
         let cost = |cost: Option<HourlyCost>| cost.map_or_else(|| "-".to_owned(), |cost| cost.to_string());
         let count = |phases: &[PoolPhase]| {
-            self.nodes.iter().filter(|node| phases.contains(&node.phase())).count().to_string()
+            row.nodes.iter().filter(|node| phases.contains(&node.phase())).count().to_string()
         };
         let node = format!("{}/{}", text::cores(capacity.cpu_millis), text::bytes(capacity.memory_bytes));
-        let start = self.start_time.and_then(|time| time.try_into().ok());
-        let message = match (&self.manual, self.trouble.is_empty()) {
-            (_, false) => self.trouble.clone(),
+        let start = row.start_time.and_then(|time| time.try_into().ok());
+        let message = match (&row.manual, row.trouble.is_empty()) {
+            (_, false) => row.trouble.clone(),
             (Some(manual), _) if text::instant(manual.until.as_ref()).is_some_and(|until| until > now) => {
-                format!("manually held at {}. {}", manual.nodes, self.note)
+                format!("manually held at {}. {}", manual.nodes, row.note)
             }
-            _ => self.note.clone(),
+            _ => row.note.clone(),
         };
         let kind = spec.provider.and_then(|provider| provider.provider);
-        vec![
-            spec.name.clone(),
-            self.id.clone(),
-            provider(kind.as_ref()).to_owned(),
+        [
+            column("NAME", spec.name.clone()),
+            wide("ID", row.id.clone()),
+            column("PROVIDER", provider(kind.as_ref()).to_owned()),
             // A static pool has no records of its nodes.
-            if matches!(kind, Some(Provider::Static(_))) {
-                "-".to_owned()
-            } else {
-                count(&[PoolPhase::Joined])
-            },
-            spec.min.to_string(),
-            spec.max.to_string(),
-            count(&[PoolPhase::Asked, PoolPhase::Arriving]),
-            count(&[PoolPhase::Cordoned, PoolPhase::Draining, PoolPhase::Deleting]),
-            node,
-            cost(price),
-            cost(price.and(self.hourly_cost.parse().ok())),
-            start.map(text::duration).unwrap_or_default(),
-            text::age(self.created_at.as_ref(), now),
-            message,
+            column(
+                "NODES",
+                if matches!(kind, Some(Provider::Static(_))) {
+                    "-".to_owned()
+                } else {
+                    count(&[PoolPhase::Joined])
+                },
+            ),
+            column("MIN", spec.min.to_string()),
+            column("MAX", spec.max.to_string()),
+            column("COMING", count(&[PoolPhase::Asked, PoolPhase::Arriving])),
+            column("GOING", count(&[PoolPhase::Cordoned, PoolPhase::Draining, PoolPhase::Deleting])),
+            column("NODE", node),
+            column("COST", cost(price)),
+            column("HOURLY", cost(price.and(row.hourly_cost.parse().ok()))),
+            column("START", start.map(text::duration).unwrap_or_default()),
+            column("AGE", text::age(row.created_at.as_ref(), now)),
+            column("MESSAGE", message),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.spec.clone().unwrap_or_default().name

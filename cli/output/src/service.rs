@@ -10,64 +10,51 @@ use skein_proto::v1::{
     TrafficVerdict, service_spec::Mode,
 };
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{Column, TableRow, column, json, text};
 
 const SHOW_OOM_KILL_FOR: Duration = Duration::from_hours(1);
 
 impl TableRow for Service {
-    const COLUMNS: &'static [Column] = &[
-        column("NAME"),
-        column("ID"),
-        column("MODE"),
-        column("READY"),
-        column("IMAGE"),
-        column("PORTS"),
-        column("AGE"),
-        wide("STACK"),
-        wide("GENERATION"),
-        wide("UPDATED"),
-        wide("ETAG"),
-        column("STATUS"),
-        column("MESSAGE"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let spec = self.spec.clone().unwrap_or_default();
-        let status = self.status.clone().unwrap_or_default();
-        let message = if self.deleting {
+    columns!(|service, now| {
+        let spec = service.spec.clone().unwrap_or_default();
+        let status = service.status.clone().unwrap_or_default();
+        let message = if service.deleting {
             "being removed".to_owned()
         } else {
             // No instance is replaced while a `pre_start` step is running or has failed.
             let step = status.readiness.as_ref().filter(|readiness| readiness.reason.starts_with("PreStart"));
             let said = step
                 .map(|step| step.message.clone())
-                .or_else(|| rollout(self))
+                .or_else(|| rollout(service))
                 .into_iter()
-                .chain(failure(self))
-                .chain(next(self))
+                .chain(failure(service))
+                .chain(next(service))
                 .chain([status.message.clone()])
                 .chain(oom_kill(&status, now));
             said.filter(|text| !text.is_empty()).collect::<Vec<_>>().join("; ")
         };
-        vec![
-            spec.name.clone(),
-            self.id.clone(),
-            mode(&spec).to_owned(),
-            ready_text(self, &status),
-            spec.container
-                .as_ref()
-                .map(|container| crate::image::short(&container.image))
-                .unwrap_or_default(),
-            ports(&spec),
-            text::age(self.created_at.as_ref(), now),
-            stack(self).unwrap_or_default().to_owned(),
-            self.generation.to_string(),
-            status.updated.to_string(),
-            self.etag.clone(),
-            crate::instance::state_word(state(self)),
-            message,
+        [
+            column("NAME", spec.name.clone()),
+            column("ID", service.id.clone()),
+            column("MODE", mode(&spec).to_owned()),
+            column("READY", ready_text(service, &status)),
+            column(
+                "IMAGE",
+                spec.container
+                    .as_ref()
+                    .map(|container| crate::image::short(&container.image))
+                    .unwrap_or_default(),
+            ),
+            column("PORTS", ports(&spec)),
+            column("AGE", text::age(service.created_at.as_ref(), now)),
+            wide("STACK", stack(service).unwrap_or_default().to_owned()),
+            wide("GENERATION", service.generation.to_string()),
+            wide("UPDATED", status.updated.to_string()),
+            wide("ETAG", service.etag.clone()),
+            column("STATUS", crate::instance::state_word(state(service))),
+            column("MESSAGE", message),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         name(self).to_owned()

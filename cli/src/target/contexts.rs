@@ -11,10 +11,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use skein_common::{Timestamp, access::Digest};
+use skein_common::access::Digest;
 use skein_compose::diagnostic::suggest;
 use skein_os::durable_file::StagedFile;
-use skein_output::{Column, TableRow, column};
+use skein_output::{TableRow, columns};
 
 use crate::{failure::Failure, files, masters::parse_address, ssh_tunnel};
 
@@ -235,18 +235,15 @@ pub struct ContextRow {
 }
 
 impl TableRow for ContextRow {
-    const COLUMNS: &'static [Column] =
-        &[column("CURRENT"), column("NAME"), column("LOGIN"), column("MASTERS")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
+    columns!(|row, _| {
         let mark = |is_set, mark: &str| if is_set { mark.to_owned() } else { String::new() };
-        vec![
-            mark(self.current, "*"),
-            self.name.clone(),
-            mark(self.context.token.is_some(), "yes"),
-            self.context.masters.join(","),
+        [
+            column("CURRENT", mark(row.current, "*")),
+            column("NAME", row.name.clone()),
+            column("LOGIN", mark(row.context.token.is_some(), "yes")),
+            column("MASTERS", row.context.masters.join(",")),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.name.clone()

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
-use skein_common::Timestamp;
-use skein_output::{Column, OutputFormat, TableRow, json};
+use skein_output::{OutputFormat, TableRow, json};
 use skein_proto::v1::{RebalanceGoal, RebalanceResponse};
 
 use crate::{
@@ -123,12 +122,6 @@ fn unfinished(moves: u32) -> UnmetGoal {
 struct RebalanceOutput(RebalanceResponse);
 
 impl TableRow for RebalanceOutput {
-    const COLUMNS: &'static [Column] = &[];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        Vec::new()
-    }
-
     fn name(&self) -> String {
         String::new()
     }

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
-use skein_common::Timestamp;
 use skein_output::{
-    Column, OutputFormat, TableRow,
+    OutputFormat, TableRow,
     chart::{self, Bar},
-    column, json, pretty, text, wide, yaml,
+    columns, json, pretty, text, yaml,
 };
 use skein_proto::v1::{AutoscaleDecision, AutoscaleMode, AutoscaleStatus};
 
@@ -152,35 +151,23 @@ async fn explain(app: &App, args: &ExplainArgs) -> Result<(), Failure> {
 struct AutoscaledService(AutoscaleStatus);
 
 impl TableRow for AutoscaledService {
-    const COLUMNS: &'static [Column] = &[
-        column("SERVICE"),
-        column("REPLICAS"),
-        column("READY"),
-        column("MIN"),
-        column("MAX"),
-        column("MODE"),
-        wide("START-UP"),
-        column("DECIDED"),
-        column("REASON"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let service = &self.0;
+    columns!(|autoscaled, now| {
+        let service = &autoscaled.0;
         let mode = AutoscaleMode::try_from(service.mode).unwrap_or_default();
         let seconds = service.start_up.map(|took| format!("{}s", took.seconds));
         let decision = service.decision.clone().unwrap_or_default();
-        vec![
-            service.service_name.clone(),
-            service.replicas.to_string(),
-            service.ready.to_string(),
-            service.min.to_string(),
-            service.max.to_string(),
-            text::enum_word(mode.as_str_name(), "AUTOSCALE_MODE_"),
-            seconds.unwrap_or_else(|| "-".to_owned()),
-            text::age(decision.at.as_ref(), now),
-            self.why(&decision),
+        [
+            column("SERVICE", service.service_name.clone()),
+            column("REPLICAS", service.replicas.to_string()),
+            column("READY", service.ready.to_string()),
+            column("MIN", service.min.to_string()),
+            column("MAX", service.max.to_string()),
+            column("MODE", text::enum_word(mode.as_str_name(), "AUTOSCALE_MODE_")),
+            wide("START-UP", seconds.unwrap_or_else(|| "-".to_owned())),
+            column("DECIDED", text::age(decision.at.as_ref(), now)),
+            column("REASON", autoscaled.why(&decision)),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.0.service_name.clone()
@@ -207,20 +194,20 @@ impl AutoscaledService {
 struct DecisionRow(AutoscaleDecision);
 
 impl TableRow for DecisionRow {
-    const COLUMNS: &'static [Column] =
-        &[column("TIME"), column("FROM"), column("TO"), wide("READY"), column("REASON"), column("DETAILS")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let decision = &self.0;
-        vec![
-            text::instant(decision.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
-            decision.from.to_string(),
-            decision.replicas.to_string(),
-            decision.ready.to_string(),
-            decision.reason.clone(),
-            decision.explanation.clone(),
+    columns!(|row, _| {
+        let decision = &row.0;
+        [
+            column(
+                "TIME",
+                text::instant(decision.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
+            ),
+            column("FROM", decision.from.to_string()),
+            column("TO", decision.replicas.to_string()),
+            wide("READY", decision.ready.to_string()),
+            column("REASON", decision.reason.clone()),
+            column("DETAILS", decision.explanation.clone()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         text::instant(self.0.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default()

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
-use skein_common::Timestamp;
-use skein_output::{Column, OutputFormat, TableRow, column, json, pretty, text, wide, yaml};
+use skein_output::{OutputFormat, TableRow, columns, json, pretty, text, yaml};
 use skein_proto::v1::{BalanceAlgorithm, EndpointBalance, LoadCounts, PortBalance, Protocol};
 
 use crate::{
@@ -77,51 +76,37 @@ fn rows(port: &PortBalance) -> Vec<EndpointRow> {
 }
 
 impl TableRow for EndpointRow {
-    const COLUMNS: &'static [Column] = &[
-        column("INSTANCE"),
-        column("PORT"),
-        column("BALANCER"),
-        column("NODE"),
-        wide("ADDRESS"),
-        wide("ALGORITHM"),
-        // The cluster scales weights, so only their ratio is meaningful. The SHARE column shows it.
-        wide("WEIGHT"),
-        column("SHARE"),
-        column("RECEIVED"),
-        column("RATE"),
-        column("IN-FLIGHT"),
-        column("P50"),
-        column("P95"),
-        column("P99"),
-        column("FAILED"),
-        wide("RETRIES"),
-        column("EXCLUDED"),
-    ];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let (port, endpoint) = (&self.port, &self.endpoint);
+    columns!(|row, _| {
+        let (port, endpoint) = (&row.port, &row.endpoint);
         let counts = endpoint.counts.clone().unwrap_or_default();
         let algorithm = BalanceAlgorithm::try_from(port.algorithm).unwrap_or_default();
-        vec![
-            self.name(),
-            self.port(),
-            if port.node_name.is_empty() { nodes(port.nodes) } else { port.node_name.clone() },
-            endpoint.node_name.clone(),
-            endpoint.address.clone(),
-            text::enum_word(algorithm.as_str_name(), "BALANCE_ALGORITHM_"),
-            endpoint.weight.to_string(),
-            percent(endpoint.share),
-            if counts.tries == 0 { "-".to_owned() } else { percent(endpoint.measured_share) },
-            format!("{:.1}/s", endpoint.rate),
-            endpoint.in_flight.to_string(),
-            latency(endpoint.p50.as_ref()),
-            latency(endpoint.p95.as_ref()),
-            latency(endpoint.p99.as_ref()),
-            failed(&counts).to_string(),
-            counts.retries.to_string(),
-            self.exclusion_reasons(),
+        [
+            column("INSTANCE", row.name()),
+            column("PORT", row.port()),
+            column(
+                "BALANCER",
+                if port.node_name.is_empty() { nodes(port.nodes) } else { port.node_name.clone() },
+            ),
+            column("NODE", endpoint.node_name.clone()),
+            wide("ADDRESS", endpoint.address.clone()),
+            wide("ALGORITHM", text::enum_word(algorithm.as_str_name(), "BALANCE_ALGORITHM_")),
+            // The cluster scales weights, so only their ratio is meaningful. The SHARE column shows it.
+            wide("WEIGHT", endpoint.weight.to_string()),
+            column("SHARE", percent(endpoint.share)),
+            column(
+                "RECEIVED",
+                if counts.tries == 0 { "-".to_owned() } else { percent(endpoint.measured_share) },
+            ),
+            column("RATE", format!("{:.1}/s", endpoint.rate)),
+            column("IN-FLIGHT", endpoint.in_flight.to_string()),
+            column("P50", latency(endpoint.p50.as_ref())),
+            column("P95", latency(endpoint.p95.as_ref())),
+            column("P99", latency(endpoint.p99.as_ref())),
+            column("FAILED", failed(&counts).to_string()),
+            wide("RETRIES", counts.retries.to_string()),
+            column("EXCLUDED", row.exclusion_reasons()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         match self.endpoint.instance_name.as_str() {

@@ -6,7 +6,7 @@ use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
 use skein_output::{
-    Column, TableRow, column, json,
+    TableRow, columns, json,
     service::{is_run, name},
     text, wide,
 };
@@ -175,35 +175,24 @@ struct JobRow {
 }
 
 impl TableRow for JobRow {
-    const COLUMNS: &'static [Column] = &[
-        column("NAME"),
-        column("SCHEDULE"),
-        wide("TIME ZONE"),
-        column("NEXT"),
-        column("LAST"),
-        column("RUNNING"),
-        column("LATEST"),
-        column("MESSAGE"),
-    ];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let schedule = self.service.spec.as_ref().and_then(|spec| spec.schedule.clone());
-        let state = self.service.schedule.unwrap_or_default();
-        let runs = self.latest.as_ref().is_some_and(|run| run.phase() == JobPhase::Running);
+    columns!(|row, _| {
+        let schedule = row.service.spec.as_ref().and_then(|spec| spec.schedule.clone());
+        let state = row.service.schedule.unwrap_or_default();
+        let runs = row.latest.as_ref().is_some_and(|run| run.phase() == JobPhase::Running);
         let active = if schedule.is_some() { state.active } else { u32::from(runs) };
         let suspended = schedule.as_ref().is_some_and(|schedule| schedule.suspend);
         let next = if suspended { "suspended".to_owned() } else { time(state.next.as_ref()) };
-        vec![
-            name(&self.service).to_owned(),
-            schedule.as_ref().map(|schedule| schedule.cron.clone()).unwrap_or_default(),
-            schedule.map(|schedule| schedule.time_zone).unwrap_or_default(),
-            next,
-            time(state.last.as_ref()),
-            active.to_string(),
-            self.latest.as_ref().map(phase).unwrap_or_default(),
-            self.latest.as_ref().map(|run| run.reason.clone()).unwrap_or_default(),
+        [
+            column("NAME", name(&row.service).to_owned()),
+            column("SCHEDULE", schedule.as_ref().map(|schedule| schedule.cron.clone()).unwrap_or_default()),
+            wide("TIME ZONE", schedule.map(|schedule| schedule.time_zone).unwrap_or_default()),
+            column("NEXT", next),
+            column("LAST", time(state.last.as_ref())),
+            column("RUNNING", active.to_string()),
+            column("LATEST", row.latest.as_ref().map(phase).unwrap_or_default()),
+            column("MESSAGE", row.latest.as_ref().map(|run| run.reason.clone()).unwrap_or_default()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         name(&self.service).to_owned()
@@ -218,34 +207,23 @@ impl TableRow for JobRow {
 struct JobRunRow(Service);
 
 impl TableRow for JobRunRow {
-    const COLUMNS: &'static [Column] = &[
-        column("RUN"),
-        wide("ID"),
-        column("DUE"),
-        column("PHASE"),
-        column("DONE"),
-        column("STARTED"),
-        column("TOOK"),
-        column("MESSAGE"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let status = self.0.status.clone().unwrap_or_default();
-        let run = self.0.job.clone().unwrap_or_default();
+    columns!(|row, now| {
+        let status = row.0.status.clone().unwrap_or_default();
+        let run = row.0.job.clone().unwrap_or_default();
         let started = text::instant(run.started_at.as_ref());
         let ended = text::instant(run.finished_at.as_ref()).unwrap_or(now);
         let message = if run.reason.is_empty() { status.message } else { run.reason.clone() };
-        vec![
-            name(&self.0).to_owned(),
-            self.0.id.clone(),
-            time(self.0.scheduled_for.as_ref()),
-            if self.0.deleting { "being-removed".to_owned() } else { phase(&run) },
-            format!("{}/{}", status.completed, status.desired),
-            started.map(text::rfc3339_seconds).unwrap_or_default(),
-            started.map(|started| text::duration(ended.since(started))).unwrap_or_default(),
-            message,
+        [
+            column("RUN", name(&row.0).to_owned()),
+            wide("ID", row.0.id.clone()),
+            column("DUE", time(row.0.scheduled_for.as_ref())),
+            column("PHASE", if row.0.deleting { "being-removed".to_owned() } else { phase(&run) }),
+            column("DONE", format!("{}/{}", status.completed, status.desired)),
+            column("STARTED", started.map(text::rfc3339_seconds).unwrap_or_default()),
+            column("TOOK", started.map(|started| text::duration(ended.since(started))).unwrap_or_default()),
+            column("MESSAGE", message),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         name(&self.0).to_owned()

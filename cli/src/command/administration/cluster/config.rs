@@ -10,9 +10,9 @@ use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage as _, Value as Setting,
 };
 use serde_json::Value;
-use skein_common::{Timestamp, cluster::VolumeBackupConfig, resources::amount::parse_bytes};
+use skein_common::{cluster::VolumeBackupConfig, resources::amount::parse_bytes};
 use skein_compose::diagnostic::suggest;
-use skein_output::{Column, OutputFormat, TableRow, column, json, text};
+use skein_output::{OutputFormat, TableRow, columns, json, text};
 use skein_proto::{
     convert::{duration_from_wire, duration_to_wire},
     v1::{ClusterConfig, GetClusterConfigResponse},
@@ -287,12 +287,6 @@ fn show(app: &App, known: &GetClusterConfigResponse) -> Result<(), Failure> {
 struct ClusterConfigOutput(GetClusterConfigResponse);
 
 impl TableRow for ClusterConfigOutput {
-    const COLUMNS: &'static [Column] = &[];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        Vec::new()
-    }
-
     fn name(&self) -> String {
         self.0.etag.clone()
     }
@@ -309,12 +303,10 @@ struct SettingRow {
 }
 
 impl TableRow for SettingRow {
-    const COLUMNS: &'static [Column] = &[column("KEY"), column("VALUE"), column("FROM")];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let from = if self.is_set { "set" } else { "default" };
-        vec![self.name.clone(), self.value.clone(), from.to_owned()]
-    }
+    columns!(|row, _| {
+        let from = if row.is_set { "set" } else { "default" };
+        [column("KEY", row.name.clone()), column("VALUE", row.value.clone()), column("FROM", from.to_owned())]
+    });
 
     fn name(&self) -> String {
         format!("{}={}", self.name, self.value)

@@ -236,12 +236,6 @@ async fn status(app: &App) -> Result<(), Failure> {
 struct EntryPointOutput(GetEntryPointResponse);
 
 impl TableRow for EntryPointOutput {
-    const COLUMNS: &'static [Column] = &[];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        Vec::new()
-    }
-
     fn name(&self) -> String {
         self.0.config.as_ref().map(|config| config.names.join(",")).unwrap_or_default()
     }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use skein_common::Timestamp;
-use skein_output::{Column, OutputFormat, TableRow, column, json, text, wide};
+use skein_output::{OutputFormat, TableRow, columns, json, text};
 use skein_proto::v1::{GetStatusRequest, GetStatusResponse, Member, MemberRole};
 
 use crate::{
@@ -201,12 +200,6 @@ async fn fetch_member_status(app: &App, address: &str) -> Result<GetStatusRespon
 struct ClusterStatusOutput(GetStatusResponse);
 
 impl TableRow for ClusterStatusOutput {
-    const COLUMNS: &'static [Column] = &[];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        Vec::new()
-    }
-
     fn name(&self) -> String {
         self.0.cluster_id.clone()
     }
@@ -239,51 +232,35 @@ impl MemberView {
 }
 
 impl TableRow for MemberView {
-    const COLUMNS: &'static [Column] = &[
-        column("NAME"),
-        column("ROLE"),
-        column("STATE"),
-        column("TERM"),
-        column("APPLIED"),
-        column("API"),
-        wide("CLUSTER"),
-        wide("LAST LOG"),
-        wide("SNAPSHOT"),
-        wide("ID"),
-        column("VERSION"),
-        wide("LEVEL"),
-        column("MESSAGE"),
-    ];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
+    columns!(|view, _| {
         let number = |pick: fn(&GetStatusResponse) -> u64| {
-            self.answer.as_ref().map(|status| pick(status).to_string()).unwrap_or_default()
+            view.answer.as_ref().map(|status| pick(status).to_string()).unwrap_or_default()
         };
-        let state = match &self.answer {
-            Ok(status) if status.leader == self.member.name => "leader",
+        let state = match &view.answer {
+            Ok(status) if status.leader == view.member.name => "leader",
             Ok(status) if status.leader.is_empty() => "no known leader",
-            Ok(_) if self.lags => "lagging",
+            Ok(_) if view.lags => "lagging",
             Ok(_) => "follower",
-            Err(_) if self.needs_login() => "unknown",
+            Err(_) if view.needs_login() => "unknown",
             Err(_) => "unreachable",
         };
-        vec![
-            self.member.name.clone(),
-            text::enum_word(self.member.role().as_str_name(), "MEMBER_ROLE_"),
-            state.to_owned(),
-            number(|status| status.term),
-            number(|status| status.applied_index),
-            self.member.api_address.clone(),
-            self.member.cluster_address.clone(),
-            number(|status| status.last_log_index),
-            number(|status| status.snapshot_index),
-            self.member.id.to_string(),
-            self.answer.as_ref().map(|status| status.version.clone()).unwrap_or_default(),
+        [
+            column("NAME", view.member.name.clone()),
+            column("ROLE", text::enum_word(view.member.role().as_str_name(), "MEMBER_ROLE_")),
+            column("STATE", state.to_owned()),
+            column("TERM", number(|status| status.term)),
+            column("APPLIED", number(|status| status.applied_index)),
+            column("API", view.member.api_address.clone()),
+            wide("CLUSTER", view.member.cluster_address.clone()),
+            wide("LAST LOG", number(|status| status.last_log_index)),
+            wide("SNAPSHOT", number(|status| status.snapshot_index)),
+            wide("ID", view.member.id.to_string()),
+            column("VERSION", view.answer.as_ref().map(|status| status.version.clone()).unwrap_or_default()),
             // Version 0.1 does not report its level.
-            number(|status| status.supported_level.max(1).into()),
-            self.answer.as_ref().err().map(ToString::to_string).unwrap_or_default(),
+            wide("LEVEL", number(|status| status.supported_level.max(1).into())),
+            column("MESSAGE", view.answer.as_ref().err().map(ToString::to_string).unwrap_or_default()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.member.name.clone()

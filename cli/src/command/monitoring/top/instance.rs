@@ -3,8 +3,7 @@
 use std::collections::HashMap;
 
 use serde_json::Value;
-use skein_common::Timestamp;
-use skein_output::{Column, TableRow, column, json, text, wide};
+use skein_output::{TableRow, columns, json, text};
 use skein_proto::v1::{Instance, InstanceUsage};
 
 use crate::{app::App, failure::Failure};
@@ -38,44 +37,29 @@ pub async fn fetch(app: &App, service: &str) -> Result<Vec<InstanceRow>, Failure
 }
 
 impl TableRow for InstanceRow {
-    const COLUMNS: &'static [Column] = &[
-        column("INSTANCE"),
-        column("NODE"),
-        column("CPU"),
-        column("LAST 8M"),
-        column("THROTTLED"),
-        column("MEMORY"),
-        column("RECEIVE"),
-        column("TRANSMIT"),
-        wide("READ"),
-        wide("WRITE"),
-        wide("PIDS"),
-        wide("OOM"),
-        wide("PRESSURE"),
-        wide("ID"),
-        wide("MEASURED"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let usage = &self.usage;
-        vec![
-            self.name(),
-            self.instance.as_ref().map(|instance| instance.node_name.clone()).unwrap_or_default(),
-            text::cores(usage.cpu_millis),
-            self.curve.clone(),
-            super::known(usage.throttled_permille, super::permille),
-            text::bytes(usage.memory_bytes),
-            super::rate(usage.network_receive_rate),
-            super::rate(usage.network_transmit_rate),
-            super::known(usage.disk_read_rate, super::rate),
-            super::known(usage.disk_write_rate, super::rate),
-            super::known(usage.pids, |pids| pids.to_string()),
-            super::known(usage.oom_kills, |kills| kills.to_string()),
-            super::pressure(usage.pressure),
-            usage.instance_id.clone(),
-            format!("{} ago", text::age(usage.at.as_ref(), now)),
+    columns!(|row, now| {
+        let usage = &row.usage;
+        [
+            column("INSTANCE", row.name()),
+            column(
+                "NODE",
+                row.instance.as_ref().map(|instance| instance.node_name.clone()).unwrap_or_default(),
+            ),
+            column("CPU", text::cores(usage.cpu_millis)),
+            column("LAST 8M", row.curve.clone()),
+            column("THROTTLED", super::known(usage.throttled_permille, super::permille)),
+            column("MEMORY", text::bytes(usage.memory_bytes)),
+            column("RECEIVE", super::rate(usage.network_receive_rate)),
+            column("TRANSMIT", super::rate(usage.network_transmit_rate)),
+            wide("READ", super::known(usage.disk_read_rate, super::rate)),
+            wide("WRITE", super::known(usage.disk_write_rate, super::rate)),
+            wide("PIDS", super::known(usage.pids, |pids| pids.to_string())),
+            wide("OOM", super::known(usage.oom_kills, |kills| kills.to_string())),
+            wide("PRESSURE", super::pressure(usage.pressure)),
+            wide("ID", usage.instance_id.clone()),
+            wide("MEASURED", format!("{} ago", text::age(usage.at.as_ref(), now))),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.instance

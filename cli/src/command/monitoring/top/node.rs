@@ -1,8 +1,7 @@
 //! `skein top` for nodes.
 
 use serde_json::Value;
-use skein_common::Timestamp;
-use skein_output::{Column, TableRow, column, json, text, wide};
+use skein_output::{TableRow, columns, json, text};
 use skein_proto::v1::NodeUsage;
 
 use crate::{app::App, failure::Failure};
@@ -24,48 +23,34 @@ pub async fn fetch(app: &App) -> Result<Vec<NodeRow>, Failure> {
 }
 
 impl TableRow for NodeRow {
-    const COLUMNS: &'static [Column] = &[
-        column("NODE"),
-        column("CPU"),
-        column("CPU%"),
-        column("LAST 8M"),
-        column("MEMORY"),
-        column("MEM%"),
-        column("DISK%"),
-        column("RECEIVE"),
-        column("TRANSMIT"),
-        wide("LOAD"),
-        wide("READ"),
-        wide("WRITE"),
-        wide("PIDS"),
-        wide("OOM"),
-        wide("PRESSURE"),
-        wide("ID"),
-        wide("MEASURED"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let usage = self.usage.usage.unwrap_or_default();
-        vec![
-            self.usage.node_name.clone(),
-            format!("{}/{}", text::cores(usage.cpu_millis), text::cores(usage.cpu_total_millis)),
-            text::percent(usage.cpu_millis, usage.cpu_total_millis),
-            self.curve.clone(),
-            format!("{}/{}", text::bytes(usage.memory_bytes), text::bytes(usage.memory_total_bytes)),
-            text::percent(usage.memory_bytes, usage.memory_total_bytes),
-            text::percent(usage.disk_bytes, usage.disk_total_bytes),
-            super::rate(usage.network_receive_rate),
-            super::rate(usage.network_transmit_rate),
-            format!("{:.2}", usage.load_one),
-            super::known(usage.disk_read_rate, super::rate),
-            super::known(usage.disk_write_rate, super::rate),
-            super::known(usage.pids, |pids| pids.to_string()),
-            super::known(usage.oom_kills, |kills| kills.to_string()),
-            super::pressure(usage.pressure),
-            self.usage.node_id.clone(),
-            format!("{} ago", text::age(usage.at.as_ref(), now)),
+    columns!(|row, now| {
+        let usage = row.usage.usage.unwrap_or_default();
+        [
+            column("NODE", row.usage.node_name.clone()),
+            column(
+                "CPU",
+                format!("{}/{}", text::cores(usage.cpu_millis), text::cores(usage.cpu_total_millis)),
+            ),
+            column("CPU%", text::percent(usage.cpu_millis, usage.cpu_total_millis)),
+            column("LAST 8M", row.curve.clone()),
+            column(
+                "MEMORY",
+                format!("{}/{}", text::bytes(usage.memory_bytes), text::bytes(usage.memory_total_bytes)),
+            ),
+            column("MEM%", text::percent(usage.memory_bytes, usage.memory_total_bytes)),
+            column("DISK%", text::percent(usage.disk_bytes, usage.disk_total_bytes)),
+            column("RECEIVE", super::rate(usage.network_receive_rate)),
+            column("TRANSMIT", super::rate(usage.network_transmit_rate)),
+            wide("LOAD", format!("{:.2}", usage.load_one)),
+            wide("READ", super::known(usage.disk_read_rate, super::rate)),
+            wide("WRITE", super::known(usage.disk_write_rate, super::rate)),
+            wide("PIDS", super::known(usage.pids, |pids| pids.to_string())),
+            wide("OOM", super::known(usage.oom_kills, |kills| kills.to_string())),
+            wide("PRESSURE", super::pressure(usage.pressure)),
+            wide("ID", row.usage.node_id.clone()),
+            wide("MEASURED", format!("{} ago", text::age(usage.at.as_ref(), now))),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.usage.node_name.clone()

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use skein_common::Timestamp;
-use skein_output::{Column, TableRow, column, json, text, wide};
+use skein_output::{TableRow, columns, json, text};
 use skein_proto::v1::ServiceUsage;
 
 use crate::{app::App, failure::Failure};
@@ -32,49 +31,36 @@ pub async fn fetch(app: &App) -> Result<Vec<ServiceRow>, Failure> {
 }
 
 impl TableRow for ServiceRow {
-    const COLUMNS: &'static [Column] = &[
-        column("SERVICE"),
-        column("READY"),
-        column("CPU"),
-        column("LAST 8M"),
-        column("MEMORY"),
-        column("REQ/S"),
-        column("LAST 8M"),
-        column("P95"),
-        column("ERRORS"),
-        wide("P50"),
-        wide("IN-FLIGHT"),
-        wide("WAITING"),
-        wide("ID"),
-    ];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let usage = &self.usage;
+    columns!(|row, _| {
+        let usage = &row.usage;
         let status = usage.status.clone().unwrap_or_default();
         let traffic = usage.traffic.as_ref();
         let asked = |cell: &dyn Fn(&skein_proto::v1::ServiceTraffic) -> String| {
             traffic.map_or_else(|| "-".to_owned(), cell)
         };
-        vec![
-            usage.service_name.clone(),
+        [
+            column("SERVICE", usage.service_name.clone()),
             // Only jobs complete instances.
-            match status.completed {
-                0 => format!("{}/{}", status.ready, status.desired),
-                completed => format!("{completed}/{} done", status.desired),
-            },
-            text::cores(usage.cpu_millis),
-            self.cpu.clone(),
-            text::bytes(usage.memory_bytes),
-            asked(&|traffic| text::number(traffic.request_rate)),
-            self.requests.clone(),
-            asked(&|traffic| latency(traffic.p95.as_ref())),
-            asked(&|traffic| format!("{}%", text::number(traffic.error_ratio * 100.0))),
-            asked(&|traffic| latency(traffic.p50.as_ref())),
-            asked(&|traffic| traffic.in_flight.to_string()),
-            asked(&|traffic| traffic.waiting.to_string()),
-            usage.service_id.clone(),
+            column(
+                "READY",
+                match status.completed {
+                    0 => format!("{}/{}", status.ready, status.desired),
+                    completed => format!("{completed}/{} done", status.desired),
+                },
+            ),
+            column("CPU", text::cores(usage.cpu_millis)),
+            column("LAST 8M", row.cpu.clone()),
+            column("MEMORY", text::bytes(usage.memory_bytes)),
+            column("REQ/S", asked(&|traffic| text::number(traffic.request_rate))),
+            column("LAST 8M", row.requests.clone()),
+            column("P95", asked(&|traffic| latency(traffic.p95.as_ref()))),
+            column("ERRORS", asked(&|traffic| format!("{}%", text::number(traffic.error_ratio * 100.0)))),
+            wide("P50", asked(&|traffic| latency(traffic.p50.as_ref()))),
+            wide("IN-FLIGHT", asked(&|traffic| traffic.in_flight.to_string())),
+            wide("WAITING", asked(&|traffic| traffic.waiting.to_string())),
+            wide("ID", usage.service_id.clone()),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.usage.service_name.clone()

@@ -2,8 +2,7 @@
 
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
-use skein_common::Timestamp;
-use skein_output::{Column, TableRow, column, json, service::name, text, wide};
+use skein_output::{TableRow, columns, json, service::name, text};
 use skein_proto::v1::{RolloutControl, Service, ServiceGeneration, ServiceSpec};
 
 use crate::{
@@ -161,36 +160,25 @@ struct GenerationRow {
 }
 
 impl TableRow for GenerationRow {
-    const COLUMNS: &'static [Column] = &[
-        column("GENERATION"),
-        column("INSTANCES"),
-        column("IMAGE"),
-        column("AGE"),
-        column("BY"),
-        column("OUTCOME"),
-        wide("PRESENT"),
-        column("CHANGED"),
-    ];
-
-    fn cells(&self, now: Timestamp) -> Vec<String> {
-        let container = self.kept.spec.as_ref().and_then(|spec| spec.container.as_ref());
-        let mark = if self.is_present { "*" } else { "" };
-        let outcome = match (self.kept.incomplete, self.kept.created_at) {
+    columns!(|row, now| {
+        let container = row.kept.spec.as_ref().and_then(|spec| spec.container.as_ref());
+        let mark = if row.is_present { "*" } else { "" };
+        let outcome = match (row.kept.incomplete, row.kept.created_at) {
             (true, _) => "incomplete",
             (false, Some(_)) => "complete",
             (false, None) => "",
         };
-        vec![
-            format!("{}{mark}", self.kept.generation),
-            self.kept.instances.to_string(),
-            container.map(|container| container.image.clone()).unwrap_or_default(),
-            text::age(self.kept.created_at.as_ref(), now),
-            self.kept.actor.clone(),
-            outcome.to_owned(),
-            self.is_present.to_string(),
-            self.changes.join(", "),
+        [
+            column("GENERATION", format!("{}{mark}", row.kept.generation)),
+            column("INSTANCES", row.kept.instances.to_string()),
+            column("IMAGE", container.map(|container| container.image.clone()).unwrap_or_default()),
+            column("AGE", text::age(row.kept.created_at.as_ref(), now)),
+            column("BY", row.kept.actor.clone()),
+            column("OUTCOME", outcome.to_owned()),
+            wide("PRESENT", row.is_present.to_string()),
+            column("CHANGED", row.changes.join(", ")),
         ]
-    }
+    });
 
     fn name(&self) -> String {
         self.kept.generation.to_string()
