@@ -90,6 +90,63 @@ macro_rules! pages {
     }};
 }
 
+/// Declares the methods whose parameters are fields of one request, to which `Into` converts them.
+///
+/// After `=` come the [`RetrySafety`] or `Pages`, the call, and the field of the response to return. The fields in
+/// braces are those that `implied!` fills in. Other fields have their defaults.
+macro_rules! wrappers {
+    ($(
+        $(#[$doc:meta])*
+        fn $name:ident($($field:ident: $type:ty),*) $(-> $result:ty)? =
+            $safety:ident $client:ident.$method:ident($message:ident $({ $($implied:ident),* })?) $(.$part:ident)?;
+    )*) => {
+        #[allow(clippy::needless_update, clippy::useless_conversion, reason = "only for some requests")]
+        impl $crate::api::ApiClient {$(
+            $(#[$doc])*
+            pub async fn $name(&self, $($field: $type),*) -> $crate::api::CallResult<$($result)?> {
+                use $crate::masters::RetrySafety;
+                let request = v1::$message {
+                    $($field: $field.into(),)*
+                    $($($implied: implied!(self, $implied),)*)?
+                    ..Default::default()
+                };
+                respond!(self, $safety, $client.$method(request) $(-> $result)? $(, $part)?)
+            }
+        )*}
+    };
+}
+
+macro_rules! implied {
+    ($api:expr, consistency) => {
+        $api.consistency
+    };
+    ($api:expr, page_size) => {
+        $crate::api::PAGE
+    };
+    ($api:expr, request_id) => {
+        $crate::api::request_id()
+    };
+}
+
+/// Returns nothing, the response, or one of its fields, which is required unless the result is an `Option`.
+macro_rules! respond {
+    ($api:expr, Pages, $client:ident.$method:ident($request:expr) -> $result:ty, $items:ident) => {
+        pages!($api, $client.$method($request), $items)
+    };
+    ($api:expr, $safety:ident, $client:ident.$method:ident($request:expr)) => {
+        call!($api, RetrySafety::$safety, $client.$method($request)).map(drop)
+    };
+    ($api:expr, $safety:ident, $client:ident.$method:ident($request:expr) -> $result:ty) => {
+        call!($api, RetrySafety::$safety, $client.$method($request))
+    };
+    ($api:expr, $safety:ident, $client:ident.$method:ident($request:expr) -> $result:ty, $part:ident) => {
+        Option::<$result>::from(call!($api, RetrySafety::$safety, $client.$method($request))?.$part)
+            .ok_or_else(|| $crate::api::missing(stringify!($part)))
+    };
+}
+
+type CallResult<T = ()> = Result<T, Failure>;
+
 mod backups;
 mod certificates;
 mod entry_point;
@@ -115,50 +172,190 @@ fn missing(what: &str) -> Failure {
     Failure::Failed(format!("the master's response has no {what}"))
 }
 
+wrappers! {
+    /// Replaces the spec, unless the service has changed since `etag`.
+    fn update(service: &str, spec: ServiceSpec, etag: &str, accept_storage_change: bool) -> Service =
+        Write services.update_service(UpdateServiceRequest { request_id }).service;
+
+    /// `to_generation` is the one to roll back to; 0 means the previous one.
+    fn control_rollout(
+        service: &str,
+        control: v1::RolloutControl,
+        to_generation: u64,
+        accept_storage_change: bool
+    ) -> Service =
+        Write services.control_rollout(ControlRolloutRequest { request_id }).service;
+
+    /// Starts a run of a job now, and returns the run.
+    fn run_job(service: &str, accept_storage_change: bool) -> Service =
+        Write services.run_job(RunJobRequest { request_id }).run;
+
+    fn control_schedule(service: &str, control: v1::ScheduleControl) -> Service =
+        Write services.control_schedule(ControlScheduleRequest { request_id }).service;
+
+    /// Returns the runs that the schedule of this job created.
+    fn runs(runs_of: &str) -> Vec<Service> =
+        Pages services.list_services(ListServicesRequest { page_size, consistency }).services;
+
+    /// Returns the generations of a service, the current one first.
+    fn generations(service: &str) -> Vec<v1::ServiceGeneration> =
+        Read services.list_service_generations(ListServiceGenerationsRequest { consistency }).generations;
+
+    fn service(service: &str) -> Service =
+        Read services.get_service(GetServiceRequest { consistency }).service;
+
+    fn scale(service: &str, replicas: u32, accept_storage_change: bool) -> Service =
+        Write services.scale_service(ScaleServiceRequest { request_id }).service;
+
+    fn delete_service(service: &str) -> Service =
+        Write services.delete_service(DeleteServiceRequest { request_id }).service;
+
+    fn create_config(spec: v1::ConfigSpec) -> v1::Config =
+        Write configs.create_config(CreateConfigRequest { request_id }).config;
+
+    /// Returns a config with its content.
+    fn config(config: &str) -> v1::Config =
+        Read configs.get_config(GetConfigRequest { consistency }).config;
+
+    /// Returns all configs, without their content.
+    fn configs() -> Vec<v1::Config> =
+        Pages configs.list_configs(ListConfigsRequest { page_size, consistency }).configs;
+
+    fn delete_config(config: &str) =
+        Write configs.delete_config(DeleteConfigRequest { request_id });
+
+    fn apply_pool(spec: v1::PoolSpec, validate_only: bool) -> v1::ApplyPoolResponse =
+        Write pools.apply_pool(ApplyPoolRequest { request_id });
+
+    fn pools() -> v1::ListPoolsResponse =
+        Read pools.list_pools(ListPoolsRequest);
+
+    fn pool(pool: &str) -> v1::Pool =
+        Read pools.get_pool(GetPoolRequest).pool;
+
+    fn replace_pool_nodes(pool: &str, cancel: bool) -> v1::ReplacePoolNodesResponse =
+        Write pools.replace_pool_nodes(ReplacePoolNodesRequest { request_id });
+
+    /// Returns the name of the machine that is tried.
+    fn check_pool(pool: &str) -> String =
+        Write pools.check_pool(CheckPoolRequest { request_id }).node;
+
+    /// Returns the pool's actions, latest first.
+    fn pool_history(pool: &str, limit: u32) -> Vec<v1::PoolAction> =
+        Read pools.list_pool_history(ListPoolHistoryRequest).actions;
+
+    fn delete_pool(pool: &str, force: bool) =
+        Write pools.delete_pool(DeletePoolRequest { request_id });
+
+    fn instance(instance: &str) -> Instance =
+        Read instances.get_instance(GetInstanceRequest { consistency }).instance;
+
+    /// Returns the history of an instance, oldest first.
+    fn instance_events(instance: &str) -> Vec<v1::InstanceEvent> =
+        Read instances.list_instance_events(ListInstanceEventsRequest { consistency }).events;
+
+    /// Explains the placement of an instance (by ID or name), with at most `nodes` of the best nodes.
+    fn explain(instance: &str, nodes: u32) -> v1::ExplainResponse =
+        Read instances.explain(ExplainRequest { consistency });
+
+    /// Returns instances, filtered by service and by node (each an ID or name). An empty filter matches all.
+    fn instances(service: &str, node: &str) -> Vec<Instance> =
+        Pages instances.list_instances(ListInstancesRequest { page_size, consistency }).instances;
+
+    fn node(node: &str) -> Node =
+        Read nodes.get_node(GetNodeRequest { consistency }).node;
+
+    fn nodes() -> Vec<Node> =
+        Pages nodes.list_nodes(ListNodesRequest { page_size, consistency }).nodes;
+
+    fn delete_node(node: &str, force: bool) =
+        Write nodes.delete_node(DeleteNodeRequest { request_id });
+
+    fn alerts(matchers: Vec<String>) -> Vec<v1::Alert> =
+        Read alerts.list_alerts(ListAlertsRequest { consistency }).alerts;
+
+    fn alert_rules() -> v1::ListRulesResponse =
+        Read alerts.list_rules(ListRulesRequest);
+
+    /// Replaces the alert configuration, and returns its new etag.
+    fn set_alert_config(config: v1::AlertConfig, etag: String, validate_only: bool) -> String =
+        Write alerts.set_alert_config(SetAlertConfigRequest { request_id }).etag;
+
+    fn create_silence(silence: v1::Silence, lasts: prost_types::Duration) -> v1::Silence =
+        Write alerts.create_silence(CreateSilenceRequest { request_id }).silence;
+
+    fn silences() -> Vec<v1::Silence> =
+        Read alerts.list_silences(ListSilencesRequest { consistency }).silences;
+
+    fn expire_silence(id: &str) =
+        Write alerts.expire_silence(ExpireSilenceRequest { request_id });
+
+    /// Sends a test alert and returns the delivery error, or an empty string on success. The call is never retried,
+    /// because that could notify the receiver twice.
+    fn test_receiver(receiver: &str) -> String =
+        WhenNotDone alerts.test_receiver(TestReceiverRequest).problem;
+
+    fn node_usage() -> Vec<v1::NodeUsage> =
+        Read usage.list_node_usage(ListNodeUsageRequest).nodes;
+
+    fn service_usage() -> Vec<v1::ServiceUsage> =
+        Read usage.list_service_usage(ListServiceUsageRequest).services;
+
+    fn recommendations(stack: &str) -> v1::ListRecommendationsResponse =
+        Read usage.list_recommendations(ListRecommendationsRequest);
+
+    fn instance_usage(service: &str) -> Vec<v1::InstanceUsage> =
+        Read usage.list_instance_usage(ListInstanceUsageRequest).instances;
+
+    fn metric_names() -> Vec<v1::MetricName> =
+        Read metrics.list_metrics(ListMetricsRequest).metrics;
+
+    /// Returns the autoscaling status of one service, or of all services with a policy if `service` is empty.
+    fn autoscale_status(service: &str) -> Vec<v1::AutoscaleStatus> =
+        Read autoscale.status(AutoscaleStatusRequest).services;
+
+    fn autoscale_decisions(service: &str) -> v1::ListDecisionsResponse =
+        Read autoscale.list_decisions(ListDecisionsRequest { consistency });
+
+    fn explain_autoscale(service: &str, last_change: bool) -> v1::ExplainAutoscaleResponse =
+        Read autoscale.explain(ExplainAutoscaleRequest);
+
+    fn status() -> GetStatusResponse =
+        Read cluster.get_status(GetStatusRequest);
+
+    fn diagnose() -> Vec<v1::Finding> =
+        Read cluster.diagnose(DiagnoseRequest { consistency }).findings;
+
+    /// Queries another master through the connected one.
+    fn member_status(name: &str) -> v1::GetMemberStatusResponse =
+        Read cluster.get_member_status(GetMemberStatusRequest);
+
+    fn cluster_config() -> v1::GetClusterConfigResponse =
+        Read cluster.get_cluster_config(GetClusterConfigRequest { consistency });
+
+    /// Replaces all settings, unless they have changed since `etag`.
+    fn set_cluster_config(config: v1::ClusterConfig, etag: &str) -> v1::UpdateClusterConfigResponse =
+        Write cluster.update_cluster_config(UpdateClusterConfigRequest { request_id });
+
+    /// Rebalances one service, given by ID or name, or all services if `service` is empty.
+    fn rebalance(service: &str, goal: v1::RebalanceGoal, dry_run: bool) -> v1::RebalanceResponse =
+        Write cluster.rebalance(RebalanceRequest { request_id });
+
+    /// Stops the rebalance and returns whether one was in progress.
+    fn stop_rebalance() -> bool =
+        Write cluster.stop_rebalance(StopRebalanceRequest { request_id }).stopped;
+
+    fn remove_master(name: &str) -> v1::RemoveMasterResponse =
+        Resumable cluster.remove_master(RemoveMasterRequest);
+
+    fn transfer_leadership(to: &str) -> String =
+        WhenNotDone cluster.transfer_leadership(TransferLeadershipRequest).leader;
+}
+
 impl ApiClient {
     pub fn new(masters: FailoverClient, stale: bool) -> Self {
         let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
         Self { masters, consistency: consistency.into() }
-    }
-
-    /// Replaces the spec, unless the service has changed since `etag`.
-    pub async fn update(
-        &self,
-        service: &str,
-        spec: ServiceSpec,
-        etag: &str,
-        accept_storage_change: bool,
-    ) -> Result<Service, Failure> {
-        let request = write_request!(UpdateServiceRequest {
-            service: service.to_owned(),
-            spec: Some(spec),
-            etag: etag.to_owned(),
-            accept_storage_change
-        });
-        call!(self, RetrySafety::Write, services.update_service(request), service)
-    }
-
-    /// `to` is the generation to roll back to; 0 means the previous one.
-    pub async fn control_rollout(
-        &self,
-        service: &str,
-        control: v1::RolloutControl,
-        to: u64,
-        accept_storage_change: bool,
-    ) -> Result<Service, Failure> {
-        let request = write_request!(ControlRolloutRequest {
-            service: service.to_owned(),
-            control: control.into(),
-            to_generation: to,
-            accept_storage_change
-        });
-        call!(self, RetrySafety::Write, services.control_rollout(request), service)
-    }
-
-    /// Starts a run of a job now, and returns the run.
-    pub async fn run_job(&self, service: &str, accept_storage_change: bool) -> Result<Service, Failure> {
-        let request = write_request!(RunJobRequest { service: service.to_owned(), accept_storage_change });
-        call!(self, RetrySafety::Write, services.run_job(request), run)
     }
 
     pub async fn restart_instance(&self, instance: &v1::Instance) -> Result<v1::Service, Failure> {
@@ -167,39 +364,6 @@ impl ApiClient {
             instance: instance.id.clone()
         });
         call!(self, RetrySafety::Write, services.restart_instance(request), service)
-    }
-
-    pub async fn control_schedule(
-        &self,
-        service: &str,
-        control: v1::ScheduleControl,
-    ) -> Result<Service, Failure> {
-        let request =
-            write_request!(ControlScheduleRequest { service: service.to_owned(), control: control.into() });
-        call!(self, RetrySafety::Write, services.control_schedule(request), service)
-    }
-
-    /// Returns the runs that the schedule of this job created.
-    pub async fn runs(&self, job: &str) -> Result<Vec<Service>, Failure> {
-        let request = v1::ListServicesRequest {
-            page_size: PAGE,
-            consistency: self.consistency,
-            runs_of: job.to_owned(),
-            ..Default::default()
-        };
-        pages!(self, services.list_services(request), services)
-    }
-
-    /// Returns the generations of a service, the current one first.
-    pub async fn generations(&self, service: &str) -> Result<Vec<v1::ServiceGeneration>, Failure> {
-        let request =
-            v1::ListServiceGenerationsRequest { service: service.to_owned(), consistency: self.consistency };
-        Ok(call!(self, RetrySafety::Read, services.list_service_generations(request))?.generations)
-    }
-
-    pub async fn service(&self, service: &str) -> Result<Service, Failure> {
-        let request = v1::GetServiceRequest { service: service.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, services.get_service(request), service)
     }
 
     /// Returns the services that have all these labels. An empty value matches any value.
@@ -212,66 +376,6 @@ impl ApiClient {
             ..Default::default()
         };
         pages!(self, services.list_services(request), services)
-    }
-
-    pub async fn scale(
-        &self,
-        service: &str,
-        replicas: u32,
-        accept_storage_change: bool,
-    ) -> Result<Service, Failure> {
-        let request = write_request!(ScaleServiceRequest {
-            service: service.to_owned(),
-            replicas: Some(replicas),
-            accept_storage_change
-        });
-        call!(self, RetrySafety::Write, services.scale_service(request), service)
-    }
-
-    pub async fn delete_service(&self, service: &str) -> Result<Service, Failure> {
-        let request = write_request!(DeleteServiceRequest { service: service.to_owned() });
-        call!(self, RetrySafety::Write, services.delete_service(request), service)
-    }
-
-    pub async fn create_config(&self, spec: v1::ConfigSpec) -> Result<v1::Config, Failure> {
-        let request = write_request!(CreateConfigRequest { spec: Some(spec) });
-        call!(self, RetrySafety::Write, configs.create_config(request), config)
-    }
-
-    /// Returns a config with its content.
-    pub async fn config(&self, config: &str) -> Result<v1::Config, Failure> {
-        let request = v1::GetConfigRequest { config: config.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, configs.get_config(request), config)
-    }
-
-    /// Returns all configs, without their content.
-    pub async fn configs(&self) -> Result<Vec<v1::Config>, Failure> {
-        let request =
-            v1::ListConfigsRequest { page_size: PAGE, consistency: self.consistency, ..Default::default() };
-        pages!(self, configs.list_configs(request), configs)
-    }
-
-    pub async fn delete_config(&self, config: &str) -> Result<(), Failure> {
-        let request = write_request!(DeleteConfigRequest { config: config.to_owned() });
-        call!(self, RetrySafety::Write, configs.delete_config(request)).map(drop)
-    }
-
-    pub async fn apply_pool(
-        &self,
-        spec: v1::PoolSpec,
-        validate_only: bool,
-    ) -> Result<v1::ApplyPoolResponse, Failure> {
-        let request = write_request!(ApplyPoolRequest { spec: Some(spec), validate_only });
-        call!(self, RetrySafety::Write, pools.apply_pool(request))
-    }
-
-    pub async fn pools(&self) -> Result<v1::ListPoolsResponse, Failure> {
-        call!(self, RetrySafety::Read, pools.list_pools(v1::ListPoolsRequest {}))
-    }
-
-    pub async fn pool(&self, pool: &str) -> Result<v1::Pool, Failure> {
-        let request = v1::GetPoolRequest { pool: pool.to_owned() };
-        call!(self, RetrySafety::Read, pools.get_pool(request), pool)
     }
 
     /// Fixes the pool at this number of nodes; `None` removes the override.
@@ -289,27 +393,6 @@ impl ApiClient {
         call!(self, RetrySafety::Write, pools.scale_pool(request), pool)
     }
 
-    pub async fn replace_pool_nodes(
-        &self,
-        pool: &str,
-        cancel: bool,
-    ) -> Result<v1::ReplacePoolNodesResponse, Failure> {
-        let request = write_request!(ReplacePoolNodesRequest { pool: pool.to_owned(), cancel });
-        call!(self, RetrySafety::Write, pools.replace_pool_nodes(request))
-    }
-
-    /// Returns the name of the machine that is tried.
-    pub async fn check_pool(&self, pool: &str) -> Result<String, Failure> {
-        let request = write_request!(CheckPoolRequest { pool: pool.to_owned() });
-        Ok(call!(self, RetrySafety::Write, pools.check_pool(request))?.node)
-    }
-
-    /// Returns the pool's actions, latest first.
-    pub async fn pool_history(&self, pool: &str, limit: u32) -> Result<Vec<v1::PoolAction>, Failure> {
-        let request = v1::ListPoolHistoryRequest { pool: pool.to_owned(), limit };
-        Ok(call!(self, RetrySafety::Read, pools.list_pool_history(request))?.actions)
-    }
-
     pub async fn simulate_pools(
         &self,
         specs: Vec<v1::PoolSpec>,
@@ -317,53 +400,6 @@ impl ApiClient {
     ) -> Result<v1::SimulatePoolsResponse, Failure> {
         let request = v1::SimulatePoolsRequest { pools: specs, replicas };
         call!(self, RetrySafety::Read, pools.simulate_pools(request))
-    }
-
-    pub async fn delete_pool(&self, pool: &str, force: bool) -> Result<(), Failure> {
-        let request = write_request!(DeletePoolRequest { pool: pool.to_owned(), force });
-        call!(self, RetrySafety::Write, pools.delete_pool(request)).map(drop)
-    }
-
-    pub async fn instance(&self, instance: &str) -> Result<Instance, Failure> {
-        let request = v1::GetInstanceRequest { instance: instance.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, instances.get_instance(request), instance)
-    }
-
-    /// Returns the history of an instance, oldest first.
-    pub async fn instance_events(&self, instance: &str) -> Result<Vec<v1::InstanceEvent>, Failure> {
-        let request =
-            v1::ListInstanceEventsRequest { instance: instance.to_owned(), consistency: self.consistency };
-        Ok(call!(self, RetrySafety::Read, instances.list_instance_events(request))?.events)
-    }
-
-    /// Explains the placement of an instance (by ID or name), with at most `nodes` of the best nodes.
-    pub async fn explain(&self, instance: &str, nodes: u32) -> Result<v1::ExplainResponse, Failure> {
-        let request =
-            v1::ExplainRequest { instance: instance.to_owned(), nodes, consistency: self.consistency };
-        Ok(call!(self, RetrySafety::Read, instances.explain(request))?)
-    }
-
-    /// Returns instances, filtered by service and by node (each an ID or name). An empty filter matches all.
-    pub async fn instances(&self, service: &str, node: &str) -> Result<Vec<Instance>, Failure> {
-        let request = v1::ListInstancesRequest {
-            service: service.to_owned(),
-            node: node.to_owned(),
-            page_size: PAGE,
-            consistency: self.consistency,
-            ..Default::default()
-        };
-        pages!(self, instances.list_instances(request), instances)
-    }
-
-    pub async fn node(&self, node: &str) -> Result<Node, Failure> {
-        let request = v1::GetNodeRequest { node: node.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, nodes.get_node(request), node)
-    }
-
-    pub async fn nodes(&self) -> Result<Vec<Node>, Failure> {
-        let request =
-            v1::ListNodesRequest { page_size: PAGE, consistency: self.consistency, ..Default::default() };
-        pages!(self, nodes.list_nodes(request), nodes)
     }
 
     pub async fn set_availability(
@@ -394,11 +430,6 @@ impl ApiClient {
         call!(self, RetrySafety::Write, nodes.update_node(request), node)
     }
 
-    pub async fn delete_node(&self, node: &str, force: bool) -> Result<(), Failure> {
-        let request = write_request!(DeleteNodeRequest { node: node.to_owned(), force });
-        call!(self, RetrySafety::Write, nodes.delete_node(request)).map(|_| ())
-    }
-
     /// Returns the latest `limit` events for a subject, or for all subjects if it is empty, in chronological order.
     pub async fn events(&self, subject: &str, limit: usize) -> Result<Vec<Event>, Failure> {
         let mut request = v1::ListEventsRequest {
@@ -421,79 +452,11 @@ impl ApiClient {
         Ok(found)
     }
 
-    pub async fn alerts(&self, matchers: Vec<String>) -> Result<Vec<v1::Alert>, Failure> {
-        let request = v1::ListAlertsRequest { matchers, consistency: self.consistency };
-        Ok(call!(self, RetrySafety::Read, alerts.list_alerts(request))?.alerts)
-    }
-
-    pub async fn alert_rules(&self) -> Result<v1::ListRulesResponse, Failure> {
-        call!(self, RetrySafety::Read, alerts.list_rules(v1::ListRulesRequest {}))
-    }
-
     /// Returns the alert configuration and its etag.
     pub async fn alert_config(&self) -> Result<(v1::AlertConfig, String), Failure> {
         let request = v1::GetAlertConfigRequest { consistency: self.consistency };
         let got = call!(self, RetrySafety::Read, alerts.get_alert_config(request))?;
         Ok((got.config.unwrap_or_default(), got.etag))
-    }
-
-    /// Replaces the alert configuration, and returns its new etag.
-    pub async fn set_alert_config(
-        &self,
-        config: v1::AlertConfig,
-        etag: String,
-        validate_only: bool,
-    ) -> Result<String, Failure> {
-        let (config, request_id) = (Some(config), request_id());
-        let request = v1::SetAlertConfigRequest { config, etag, request_id, validate_only };
-        Ok(call!(self, RetrySafety::Write, alerts.set_alert_config(request))?.etag)
-    }
-
-    pub async fn create_silence(
-        &self,
-        silence: v1::Silence,
-        lasts: prost_types::Duration,
-    ) -> Result<v1::Silence, Failure> {
-        let request =
-            v1::CreateSilenceRequest { silence: Some(silence), lasts: Some(lasts), request_id: request_id() };
-        call!(self, RetrySafety::Write, alerts.create_silence(request), silence)
-    }
-
-    pub async fn silences(&self) -> Result<Vec<v1::Silence>, Failure> {
-        let request = v1::ListSilencesRequest { consistency: self.consistency };
-        Ok(call!(self, RetrySafety::Read, alerts.list_silences(request))?.silences)
-    }
-
-    pub async fn expire_silence(&self, id: &str) -> Result<(), Failure> {
-        let request = v1::ExpireSilenceRequest { id: id.to_owned(), request_id: request_id() };
-        call!(self, RetrySafety::Write, alerts.expire_silence(request)).map(drop)
-    }
-
-    /// Sends a test alert and returns the delivery error, or an empty string on success. The call is never retried,
-    /// because that could notify the receiver twice.
-    pub async fn test_receiver(&self, receiver: &str) -> Result<String, Failure> {
-        let request = v1::TestReceiverRequest { receiver: receiver.to_owned() };
-        Ok(call!(self, RetrySafety::WhenNotDone, alerts.test_receiver(request))?.problem)
-    }
-
-    pub async fn node_usage(&self) -> Result<Vec<v1::NodeUsage>, Failure> {
-        let request = v1::ListNodeUsageRequest {};
-        Ok(call!(self, RetrySafety::Read, usage.list_node_usage(request))?.nodes)
-    }
-
-    pub async fn service_usage(&self) -> Result<Vec<v1::ServiceUsage>, Failure> {
-        let request = v1::ListServiceUsageRequest {};
-        Ok(call!(self, RetrySafety::Read, usage.list_service_usage(request))?.services)
-    }
-
-    pub async fn recommendations(&self, stack: &str) -> Result<v1::ListRecommendationsResponse, Failure> {
-        let request = v1::ListRecommendationsRequest { stack: stack.to_owned() };
-        call!(self, RetrySafety::Read, usage.list_recommendations(request))
-    }
-
-    pub async fn instance_usage(&self, service: &str) -> Result<Vec<v1::InstanceUsage>, Failure> {
-        let request = v1::ListInstanceUsageRequest { service: service.to_owned() };
-        Ok(call!(self, RetrySafety::Read, usage.list_instance_usage(request))?.instances)
     }
 
     /// Evaluates an expression over a time range. Without `step`, the master uses its default number of points.
@@ -516,10 +479,6 @@ impl ApiClient {
         call!(self, RetrySafety::Read, metrics.query_metrics(request))
     }
 
-    pub async fn metric_names(&self) -> Result<Vec<v1::MetricName>, Failure> {
-        Ok(call!(self, RetrySafety::Read, metrics.list_metrics(v1::ListMetricsRequest {}))?.metrics)
-    }
-
     pub async fn balance(
         &self,
         service: &str,
@@ -529,30 +488,6 @@ impl ApiClient {
         let window = Some(duration_to_wire(window));
         let request = v1::GetBalanceRequest { service: service.to_owned(), window, by_node };
         Ok(call!(self, RetrySafety::Read, balance.get_balance(request))?.ports)
-    }
-
-    /// Returns the autoscaling status of one service, or of all services with a policy if `service` is empty.
-    pub async fn autoscale_status(&self, service: &str) -> Result<Vec<v1::AutoscaleStatus>, Failure> {
-        let request = v1::AutoscaleStatusRequest { service: service.to_owned() };
-        Ok(call!(self, RetrySafety::Read, autoscale.status(request))?.services)
-    }
-
-    pub async fn autoscale_decisions(&self, service: &str) -> Result<v1::ListDecisionsResponse, Failure> {
-        let request = v1::ListDecisionsRequest { service: service.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, autoscale.list_decisions(request))
-    }
-
-    pub async fn explain_autoscale(
-        &self,
-        service: &str,
-        last_change: bool,
-    ) -> Result<v1::ExplainAutoscaleResponse, Failure> {
-        let request = v1::ExplainAutoscaleRequest { service: service.to_owned(), last_change };
-        call!(self, RetrySafety::Read, autoscale.explain(request))
-    }
-
-    pub async fn status(&self) -> Result<GetStatusResponse, Failure> {
-        call!(self, RetrySafety::Read, cluster.get_status(v1::GetStatusRequest {}))
     }
 
     /// The status of the first member that knows a leader, if there is one. A master that was removed keeps responding,
@@ -575,66 +510,7 @@ impl ApiClient {
         Ok(status)
     }
 
-    pub async fn diagnose(&self) -> Result<Vec<v1::Finding>, Failure> {
-        let request = v1::DiagnoseRequest { consistency: self.consistency };
-        Ok(call!(self, RetrySafety::Read, cluster.diagnose(request))?.findings)
-    }
-
-    /// Queries another master through the connected one.
-    pub async fn member_status(&self, name: &str) -> Result<v1::GetMemberStatusResponse, Failure> {
-        let request = v1::GetMemberStatusRequest { name: name.to_owned() };
-        call!(self, RetrySafety::Read, cluster.get_member_status(request))
-    }
-
-    pub async fn cluster_config(&self) -> Result<v1::GetClusterConfigResponse, Failure> {
-        let request = v1::GetClusterConfigRequest { consistency: self.consistency };
-        call!(self, RetrySafety::Read, cluster.get_cluster_config(request))
-    }
-
-    /// Replaces all settings, unless they have changed since `etag`.
-    pub async fn set_cluster_config(
-        &self,
-        config: v1::ClusterConfig,
-        etag: &str,
-    ) -> Result<v1::UpdateClusterConfigResponse, Failure> {
-        let request =
-            write_request!(UpdateClusterConfigRequest { config: Some(config), etag: etag.to_owned() });
-        call!(self, RetrySafety::Write, cluster.update_cluster_config(request))
-    }
-
-    /// Rebalances one service, given by ID or name, or all services if `service` is empty.
-    pub async fn rebalance(
-        &self,
-        service: &str,
-        goal: v1::RebalanceGoal,
-        dry_run: bool,
-    ) -> Result<v1::RebalanceResponse, Failure> {
-        let request = v1::RebalanceRequest {
-            dry_run,
-            service: service.to_owned(),
-            goal: goal.into(),
-            request_id: request_id(),
-        };
-        call!(self, RetrySafety::Write, cluster.rebalance(request))
-    }
-
-    /// Stops the rebalance and returns whether one was in progress.
-    pub async fn stop_rebalance(&self) -> Result<bool, Failure> {
-        let request = v1::StopRebalanceRequest { request_id: request_id() };
-        Ok(call!(self, RetrySafety::Write, cluster.stop_rebalance(request))?.stopped)
-    }
-
     pub async fn add_master(&self, request: v1::AddMasterRequest) -> Result<Vec<v1::Member>, Failure> {
         Ok(call!(self, RetrySafety::Resumable, cluster.add_master(request))?.members)
-    }
-
-    pub async fn remove_master(&self, name: &str) -> Result<v1::RemoveMasterResponse, Failure> {
-        let request = v1::RemoveMasterRequest { name: name.to_owned() };
-        call!(self, RetrySafety::Resumable, cluster.remove_master(request))
-    }
-
-    pub async fn transfer_leadership(&self, to: &str) -> Result<String, Failure> {
-        let request = v1::TransferLeadershipRequest { to: to.to_owned() };
-        Ok(call!(self, RetrySafety::WhenNotDone, cluster.transfer_leadership(request))?.leader)
     }
 }

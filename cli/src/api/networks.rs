@@ -3,34 +3,24 @@
 use skein_common::cluster::NetworkMode;
 use skein_proto::v1::{self, Network};
 
-use super::{ApiClient, PAGE, cluster, missing, networks, request_id};
+use super::{ApiClient, cluster, missing, networks, request_id};
 use crate::{failure::Failure, masters::RetrySafety};
 
+wrappers! {
+    fn networks() -> Vec<Network> =
+        Pages networks.list_networks(ListNetworksRequest { page_size }).networks;
+
+    fn network(name: String) -> Network =
+        Read networks.get_network(GetNetworkRequest).network;
+
+    fn create_network(network: Network) -> Network =
+        Write networks.create_network(CreateNetworkRequest { request_id }).network;
+
+    fn delete_network(name: String) =
+        Write networks.delete_network(DeleteNetworkRequest { request_id });
+}
+
 impl ApiClient {
-    pub async fn networks(&self) -> Result<Vec<Network>, Failure> {
-        let request = v1::ListNetworksRequest { page_size: PAGE, ..Default::default() };
-        pages!(self, networks.list_networks(request), networks)
-    }
-
-    pub async fn network(&self, name: String) -> Result<Network, Failure> {
-        let request = v1::GetNetworkRequest { name };
-        call!(self, RetrySafety::Read, networks.get_network(request), network)
-    }
-
-    pub async fn create_network(&self, network: Network) -> Result<Network, Failure> {
-        let request = v1::CreateNetworkRequest {
-            network: Some(network),
-            request_id: request_id(),
-            validate_only: false,
-        };
-        call!(self, RetrySafety::Write, networks.create_network(request), network)
-    }
-
-    pub async fn delete_network(&self, name: String) -> Result<(), Failure> {
-        let request = v1::DeleteNetworkRequest { name, request_id: request_id(), validate_only: false };
-        call!(self, RetrySafety::Write, networks.delete_network(request)).map(drop)
-    }
-
     pub async fn explain_connection(
         &self,
         request: v1::ExplainConnectionRequest,

@@ -2,34 +2,19 @@
 
 use skein_proto::v1::{self, Exemption, NameKind, Owner};
 
-use super::{ApiClient, PAGE, missing, owners, request_id};
-use crate::{failure::Failure, masters::RetrySafety};
+use super::owners;
 
-impl ApiClient {
-    pub async fn owners(&self) -> Result<Vec<Owner>, Failure> {
-        let request = v1::ListOwnersRequest { page_size: PAGE, ..Default::default() };
-        pages!(self, owners.list_owners(request), owners)
-    }
+wrappers! {
+    fn owners() -> Vec<Owner> =
+        Pages owners.list_owners(ListOwnersRequest { page_size }).owners;
 
-    pub async fn set_owner(&self, owner: Owner) -> Result<Owner, Failure> {
-        let request =
-            v1::SetOwnerRequest { owner: Some(owner), request_id: request_id(), validate_only: false };
-        call!(self, RetrySafety::Write, owners.set_owner(request), owner)
-    }
+    fn set_owner(owner: Owner) -> Owner =
+        Write owners.set_owner(SetOwnerRequest { request_id }).owner;
 
     /// Returns the new owner if the name is still in use.
-    pub async fn delete_owner(&self, kind: NameKind, name: String) -> Result<Option<Owner>, Failure> {
-        let request = v1::DeleteOwnerRequest {
-            kind: kind.into(),
-            name,
-            request_id: request_id(),
-            validate_only: false,
-        };
-        Ok(call!(self, RetrySafety::Write, owners.delete_owner(request))?.owner)
-    }
+    fn delete_owner(kind: NameKind, name: String) -> Option<Owner> =
+        Write owners.delete_owner(DeleteOwnerRequest { request_id }).owner;
 
-    pub async fn exemptions(&self) -> Result<Vec<Exemption>, Failure> {
-        let request = v1::ListExemptionsRequest { page_size: PAGE, ..Default::default() };
-        pages!(self, owners.list_exemptions(request), exemptions)
-    }
+    fn exemptions() -> Vec<Exemption> =
+        Pages owners.list_exemptions(ListExemptionsRequest { page_size }).exemptions;
 }

@@ -7,8 +7,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use skein_proto::v1::{self, Secret};
 
-use super::{ApiClient, PAGE, missing, secrets};
+use super::{ApiClient, missing, secrets};
 use crate::{failure::Failure, masters::RetrySafety};
+
+wrappers! {
+    /// Returns all secrets, without their content.
+    fn secrets() -> Vec<Secret> =
+        Pages secrets.list_secrets(ListSecretsRequest { page_size }).secrets;
+
+    fn delete_secret(name: &str) =
+        WhenNotDone secrets.delete_secret(DeleteSecretRequest);
+}
 
 impl ApiClient {
     /// Creates a secret or adds a version. Returns the secret and whether its content changed. If `labels` is empty,
@@ -30,16 +39,5 @@ impl ApiClient {
         };
         let set = call!(self, RetrySafety::Write, secrets.set_secret(request))?;
         Ok((set.secret.ok_or_else(|| missing("secret"))?, set.changed))
-    }
-
-    /// Returns all secrets, without their content.
-    pub async fn secrets(&self) -> Result<Vec<Secret>, Failure> {
-        let request = v1::ListSecretsRequest { page_size: PAGE, ..Default::default() };
-        pages!(self, secrets.list_secrets(request), secrets)
-    }
-
-    pub async fn delete_secret(&self, name: &str) -> Result<(), Failure> {
-        let request = v1::DeleteSecretRequest { name: name.to_owned() };
-        call!(self, RetrySafety::WhenNotDone, secrets.delete_secret(request)).map(drop)
     }
 }

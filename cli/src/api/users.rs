@@ -5,70 +5,59 @@
 
 use skein_proto::v1::{self, CreateTokenRequest, CreateTokenResponse, Token, User};
 
-use super::{ApiClient, PAGE, access, missing};
+use super::{ApiClient, access, missing};
 use crate::{failure::Failure, masters::RetrySafety};
 
-impl ApiClient {
+wrappers! {
     /// Exchanges a single-use login token for an API token.
-    pub async fn log_in(&self, token: String) -> Result<v1::LoginResponse, Failure> {
-        call!(self, RetrySafety::WhenNotDone, access.login(v1::LoginRequest { token }))
-    }
+    fn log_in(token: String) -> v1::LoginResponse =
+        WhenNotDone access.login(LoginRequest);
 
     /// Returns the status of the migration to TLS, as seen by the responding master.
-    pub async fn security(&self) -> Result<v1::GetSecurityResponse, Failure> {
-        call!(self, RetrySafety::Read, access.get_security(v1::GetSecurityRequest {}))
-    }
+    fn security() -> v1::GetSecurityResponse =
+        Read access.get_security(GetSecurityRequest);
 
     /// Permanently disables plaintext connections.
-    pub async fn require_tls(&self, force: bool) -> Result<(), Failure> {
-        call!(self, RetrySafety::Write, access.require_tls(v1::RequireTlsRequest { force })).map(drop)
-    }
+    fn require_tls(force: bool) =
+        Write access.require_tls(RequireTlsRequest);
 
     /// Returns the cluster's CA certificate in PEM format.
-    pub async fn authority(&self) -> Result<String, Failure> {
-        Ok(call!(self, RetrySafety::Read, access.get_authority(v1::GetAuthorityRequest {}))?.certificate)
-    }
+    fn authority() -> String =
+        Read access.get_authority(GetAuthorityRequest).certificate;
 
     /// Returns the calling user, which is `None` for root on a master and in clusters without users.
-    pub async fn caller(&self) -> Result<v1::GetCallerResponse, Failure> {
-        call!(self, RetrySafety::Read, access.get_caller(v1::GetCallerRequest {}))
-    }
+    fn caller() -> v1::GetCallerResponse =
+        Read access.get_caller(GetCallerRequest);
 
+    fn users() -> Vec<User> =
+        Pages access.list_users(ListUsersRequest { page_size }).users;
+
+    fn delete_user(name: &str) =
+        WhenNotDone access.delete_user(DeleteUserRequest);
+
+    /// Returns a user's tokens, or all user and join tokens if `user` is empty.
+    fn tokens(user: &str) -> Vec<Token> =
+        Pages access.list_tokens(ListTokensRequest { page_size }).tokens;
+
+    /// `token` is a token ID or the token itself.
+    fn revoke_token(token: &str) =
+        WhenNotDone access.revoke_token(RevokeTokenRequest);
+}
+
+impl ApiClient {
     /// Creates or changes a user.
     pub async fn set_user(&self, user: User) -> Result<User, Failure> {
         let request = v1::SetUserRequest { read_all_stacks: !user.restricted, user: Some(user) };
         call!(self, RetrySafety::Write, access.set_user(request), user)
     }
 
-    pub async fn users(&self) -> Result<Vec<User>, Failure> {
-        let request = v1::ListUsersRequest { page_size: PAGE, ..Default::default() };
-        pages!(self, access.list_users(request), users)
-    }
-
-    pub async fn delete_user(&self, name: &str) -> Result<(), Failure> {
-        let request = v1::DeleteUserRequest { name: name.to_owned() };
-        call!(self, RetrySafety::WhenNotDone, access.delete_user(request)).map(drop)
-    }
-
     pub async fn create_token(&self, request: CreateTokenRequest) -> Result<CreateTokenResponse, Failure> {
         call!(self, RetrySafety::WhenNotDone, access.create_token(request))
-    }
-
-    /// Returns a user's tokens, or all user and join tokens if `user` is empty.
-    pub async fn tokens(&self, user: &str) -> Result<Vec<Token>, Failure> {
-        let request = v1::ListTokensRequest { user: user.to_owned(), page_size: PAGE, ..Default::default() };
-        pages!(self, access.list_tokens(request), tokens)
     }
 
     /// Returns the time against which tokens expire.
     pub async fn token_clock(&self) -> Result<Option<prost_types::Timestamp>, Failure> {
         let request = v1::ListTokensRequest { page_size: 1, ..Default::default() };
         Ok(call!(self, RetrySafety::Read, access.list_tokens(request))?.cluster_time)
-    }
-
-    /// `token` is a token ID or the token itself.
-    pub async fn revoke_token(&self, token: &str) -> Result<(), Failure> {
-        let request = v1::RevokeTokenRequest { token: token.to_owned() };
-        call!(self, RetrySafety::WhenNotDone, access.revoke_token(request)).map(drop)
     }
 }
