@@ -22,6 +22,8 @@ mod queue;
 mod relay;
 mod replicated_volumes;
 mod restore;
+mod room;
+mod sizes;
 mod staging;
 mod start_needs;
 mod survey;
@@ -330,6 +332,7 @@ async fn perform(
             volumes::remove(node, &name, adopted).await?;
             return Ok(v1::VolumeTaskResult::default());
         }
+        Task::CheckSpace(task) => room::operation(node, task).await?,
         Task::Survey(task) => return Ok(survey::survey(node, task).await?),
         Task::ListBackups(v1::ListVolumeBackups { service, slot }) => {
             RepositoryOperation::List { service: Some(service).filter(|name| !name.is_empty()), slot }
@@ -375,12 +378,14 @@ fn result_with_backups(backups: Vec<Backup>) -> v1::VolumeTaskResult {
         node: backup.replica.node,
         volumes: backup.volumes,
         size_bytes: backup.size_bytes,
+        disk_bytes: backup.disk_bytes,
+        file_count: backup.file_count,
         added_bytes: backup.added_bytes,
         took: Some(duration_to_wire(Duration::from_millis(backup.took_ms))),
         cluster_id: backup.replica.cluster,
         stack: backup.replica.stack,
         warnings: backup.warnings,
-        pause: None,
+        ..Default::default()
     });
     v1::VolumeTaskResult { backups: backups.collect(), ..Default::default() }
 }

@@ -9,10 +9,12 @@ mod first_writes;
 mod locations;
 pub mod mirrors;
 mod moves;
+mod node_copies;
 mod relay;
 mod removals;
 mod repository;
 mod retired_masters;
+mod room;
 pub mod start_checks;
 mod step;
 
@@ -34,7 +36,7 @@ pub use self::{
     driver::TaskOutcome,
     relay::HolderLinks,
     removals::Copies,
-    step::{BEFORE_RESTORE, snapshot},
+    step::{BEFORE_RESTORE, copy_to_wire, snapshot},
 };
 use self::{
     driver::{AgentCall, TaskNews},
@@ -139,9 +141,11 @@ impl LeaderVolumes {
 
     /// The volumes that services have used on the node. Some may have been there before Skein.
     fn adopted(&self, node: NodeId) -> Vec<String> {
-        let data = self.store.snapshot().volumes().data_on(node, self.store.now()).into_iter();
+        let state = self.store.snapshot();
+        let data = state.volumes().data_on(node, self.store.now()).into_iter();
         data.filter(|one| matches!(one.kind, DataKind::Volume | DataKind::AnonymousVolume))
             .map(|one| one.source)
+            .chain(state.volumes().left_on(node).map(|(source, _)| source.clone()))
             .collect()
     }
 

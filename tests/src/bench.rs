@@ -80,6 +80,8 @@ pub enum BenchmarkKind {
     Continuity,
     /// The pause, CPU time and disk growth of repeated backups of PostgreSQL.
     Backups,
+    /// Backups and restores of a few kilobytes and of a sparse file, and `volume ls` with many files.
+    DataCosts,
     /// The outage of PostgreSQL in a drain that moves its data, beside a restart.
     Moves,
 }
@@ -149,6 +151,7 @@ impl BenchmarkKind {
                     .chain([Box::pin(backups::measure_cold(plan)).await?])
                     .collect());
             }
+            Self::DataCosts => Box::pin(backups::measure_costs(plan)).await,
             Self::Moves => Box::pin(moves::measure(plan)).await,
             Self::Scale => Box::pin(scale::measure(plan)).await,
             Self::LargeScale => {

@@ -8,10 +8,11 @@
 use std::{env, io, path::Path, process::Stdio};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use skein_proto::v1;
 use skein_volumes_protocol::{
-    Backup, FromProcess, INHERITED_ENVIRONMENT, RepositoryConfig, RepositoryOperation, RepositoryTask,
-    RotatedRepositories, S3Access, ToProcess, TransferProgress, relay::RelayAccess,
+    Backup, FromProcess, INHERITED_ENVIRONMENT, KnownKey, RepositoryConfig, RepositoryOperation,
+    RepositoryTask, RotatedRepositories, S3Access, ToProcess, TransferProgress, relay::RelayAccess,
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -23,6 +24,11 @@ use tokio::{
 /// The maximum number of stderr bytes to keep for an error message.
 const KEPT_BYTES: u64 = 4096;
 const OTHER_VERSION: &str = "skein-volumes and skein-agent have different versions";
+/// The most keys to keep, which is far more than the repositories of a cluster have.
+const KEPT_KEYS: usize = 64;
+
+/// The keys that processes have derived from passwords, latest first. Each saves later ones a third of a second.
+static KEYS: Mutex<Vec<KnownKey>> = Mutex::new(Vec::new());
 
 /// The process's stdin, which carries messages and data. Closing it cancels the task.
 pub(super) struct VolumeProcessInput(ChildStdin);
@@ -87,8 +93,9 @@ pub(super) async fn start(
     };
     let complaint = tokio::spawn(capture_stderr(complaints));
     let mut input = VolumeProcessInput(input);
+    let keys = (!repository.password.is_empty()).then(|| KEYS.lock().clone());
     // If this fails, the process has exited, and its output contains the reason.
-    let _ = input.line(&RepositoryTask { repository, work }).await;
+    let _ = input.line(&RepositoryTask { repository, work, keys }).await;
     Ok((input, VolumeProcessOutput { process, messages: BufReader::new(messages), complaint }))
 }
 
@@ -169,6 +176,11 @@ impl VolumeProcessOutput {
             match serde_json::from_str(&line) {
                 Ok(FromProcess::Progress(now)) => {
                     progress.send_replace(now);
+                }
+                Ok(FromProcess::Key(key)) => {
+                    let mut keys = KEYS.lock();
+                    keys.insert(0, key);
+                    keys.truncate(KEPT_KEYS);
                 }
                 Ok(FromProcess::Opened) => return Ok(VolumeProcessEvent::Opened),
                 Ok(FromProcess::Copied) => return Ok(VolumeProcessEvent::Copied),

@@ -43,6 +43,7 @@ impl TaskQueues {
             | Task::ListBackups(_)
             | Task::ListVolumes(_)
             | Task::Survey(_)
+            | Task::CheckSpace(_)
             | Task::RemoveVolume(_)
             | Task::DeleteCopy(_) => {
                 return TaskPermit { _held: None };

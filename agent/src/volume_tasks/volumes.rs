@@ -4,10 +4,8 @@
 //! container uses.
 
 use std::{
-    fs, io,
-    os::unix::fs::MetadataExt,
+    fs,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
 };
 
 use skein_common::service::is_system_path;
@@ -15,16 +13,11 @@ use skein_proto::{convert::timestamp_to_wire, v1};
 use skein_storage_protocol::paths;
 use tokio::task;
 
-use super::{VolumeTaskContext, home_volumes, replicated_volumes};
+use super::{VolumeTaskContext, home_volumes, replicated_volumes, sizes::size};
 use crate::{
     mirrors::directories,
     runtime::{VolumeUser, VolumeView},
 };
-
-/// The time limit for computing the sizes of all volumes.
-const SIZES_WITHIN: Duration = Duration::from_secs(5);
-/// The unit of the block count in `stat`.
-const BLOCK: u64 = 512;
 
 /// Returns the volumes that we own, use or have adopted. If `name` is set, returns only that volume.
 pub(super) async fn list(
@@ -59,11 +52,10 @@ pub(super) async fn list(
     }
     volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let measured = task::spawn_blocking(move || {
-        let deadline = Instant::now() + if omit_sizes { Duration::ZERO } else { SIZES_WITHIN };
         let describe = |volume: VolumeView| {
             let is_original =
                 replicated.get(&volume.name).is_some_and(|path| volume.folder != Path::new(path));
-            let described = describe(volume, &homes, deadline);
+            let described = describe(volume, &homes, omit_sizes);
             v1::NodeVolume { left_behind: described.left_behind || is_original, ..described }
         };
         volumes.into_iter().map(describe).collect()
@@ -71,7 +63,7 @@ pub(super) async fn list(
     measured.await.map_err(|panicked| panicked.to_string())
 }
 
-fn describe(volume: VolumeView, homes: &[v1::HomeVolume], deadline: Instant) -> v1::NodeVolume {
+fn describe(volume: VolumeView, homes: &[v1::HomeVolume], omit_size: bool) -> v1::NodeVolume {
     let home = homes.iter().find(|home| home.name == volume.name);
     let is_path = home.is_some_and(|home| volume.folder == Path::new(&home.path));
     let instances = volume.users.iter().filter_map(|user| user.instance.as_ref());
@@ -83,37 +75,18 @@ fn describe(volume: VolumeView, homes: &[v1::HomeVolume], deadline: Instant) -> 
     let path = volume.folder.to_string_lossy();
     let is_readable = paths::split(&path).is_none() || directories::is_served(&path);
     v1::NodeVolume {
-        size_bytes: is_readable.then(|| size(&volume.folder, deadline).ok()).flatten(),
+        size_bytes: (is_readable && !omit_size).then(|| size(&volume.folder)).flatten(),
         empty: volume.mounts.is_none()
             && is_readable
             && fs::read_dir(&volume.folder).is_ok_and(|mut entries| entries.next().is_none()),
         created_at: volume.created_at.map(timestamp_to_wire),
         moved_aside: volume.moved_from.is_some() && volume.users.is_empty(),
+        moved_from: volume.moved_from.filter(|_| paths::split(&path).is_none()).unwrap_or_default(),
         name: volume.name,
         instance_ids,
         home_path: home.filter(|_| is_path).map(|home| home.path.clone()).unwrap_or_default(),
         left_behind: home.is_some_and(|home| home.stale || !is_path),
     }
-}
-
-/// Returns the disk usage of a directory, or an error once the deadline has passed.
-fn size(folder: &Path, deadline: Instant) -> io::Result<u64> {
-    if Instant::now() >= deadline {
-        return Err(io::ErrorKind::TimedOut.into());
-    }
-    if let Some(file) = Some(folder.symlink_metadata()?).filter(|found| !found.is_dir()) {
-        return Ok(file.blocks() * BLOCK);
-    }
-    let mut total = 0;
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        let found = entry.metadata()?;
-        total += found.blocks() * BLOCK;
-        if found.is_dir() {
-            total += size(&entry.path(), deadline)?;
-        }
-    }
-    Ok(total)
 }
 
 pub(super) async fn remove(node: &VolumeTaskContext, name: &str, is_adopted: bool) -> Result<(), String> {

@@ -2,33 +2,27 @@
 //!
 //! Invariant: the hashes describe the copy, provided that the caller writes every block that it is given.
 
-use std::{
-    fs::File,
-    io,
-    os::unix::fs::{FileExt as _, MetadataExt as _},
-};
+use std::{fs::File, io, mem, os::unix::fs::FileExt as _};
 
-use rustix::{
-    fs::{Advice, SeekFrom, fadvise, seek},
-    io::Errno,
-};
+use rustix::fs::{Advice, fadvise};
+
+use crate::holes::{is_sparse, next_data};
 
 /// The unit of reading. It fits in a core's cache, and is a multiple of every block size.
 const CHUNK: usize = 256 << 10;
-/// Stands for a whole block of zeros, which is what a new copy consists of.
-const ZEROS: BlockHash = 0;
 /// Stands for a block that matches nothing.
-const UNKNOWN: BlockHash = 1;
+const UNKNOWN: BlockHash = [0; 16];
 
 /// 128 bits of BLAKE3. A weaker hash would let a user of the application craft a change that is not copied.
-type BlockHash = u128;
+type BlockHash = [u8; 16];
 
+/// The blocks with their offsets, in order. All others are zeros, which is what a new copy consists of.
 #[derive(Debug, Default)]
-pub(crate) struct BlockHashes<const BLOCK: usize>(Vec<BlockHash>);
+pub(crate) struct BlockHashes<const BLOCK: usize>(Vec<(u64, BlockHash)>);
 
 impl<const BLOCK: usize> BlockHashes<BLOCK> {
     /// Passes `write` each changed block among the file's first `size` bytes, with its offset, and `advance` the progress
-    /// in bytes. It ends early if the file has shrunk.
+    /// in bytes. It ends early if the file has shrunk. After an error, the copy must be discarded.
     pub(crate) fn update(
         &mut self,
         file: &File,
@@ -36,71 +30,57 @@ impl<const BLOCK: usize> BlockHashes<BLOCK> {
         mut write: impl FnMut(u64, &[u8]) -> io::Result<()>,
         advance: impl Fn(u64),
     ) -> io::Result<()> {
-        let is_sparse = file.metadata()?.blocks() * 512 < size;
+        let is_sparse = is_sparse(file);
         // This only affects the speed.
         let _ = fadvise(file, 0, None, Advice::Sequential);
         let mut buffer = vec![0; usize::try_from(size).unwrap_or(CHUNK).min(CHUNK)];
-        for offset in (0..size).step_by(CHUNK) {
-            let length = usize::try_from(size - offset).unwrap_or(CHUNK).min(CHUNK);
-            let (chunk, first) = (&mut buffer[..length], Self::index(offset));
-            advance(length as u64);
-            if is_sparse && is_hole(file, offset, length) {
-                if self.0.iter().skip(first).take(CHUNK / BLOCK).all(|hash| *hash == ZEROS) {
-                    continue;
-                }
-                chunk.fill(0);
-            } else {
-                match file.read_exact_at(chunk, offset) {
-                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
-                    read => read?,
-                }
+        let (mut earlier, mut done) = (mem::take(&mut self.0).into_iter().peekable(), 0);
+        while done < size {
+            // Only a hole in both the file and the copy is skipped.
+            let in_file = if is_sparse { next_data(file, done) } else { done };
+            let data = in_file.min(earlier.peek().map_or(size, |(offset, _)| *offset));
+            if data >= size {
+                break;
             }
-            for (index, block) in (first..).zip(chunk.chunks(BLOCK)) {
-                if self.replace(index, block) {
-                    write(index as u64 * BLOCK as u64, block)?;
-                }
+            let start = data - data % CHUNK as u64;
+            let chunk = &mut buffer[..usize::try_from(size - start).unwrap_or(CHUNK).min(CHUNK)];
+            match file.read_exact_at(chunk, start) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
+                read => read?,
             }
+            for (offset, block) in (start..).step_by(BLOCK).zip(chunk.chunks(BLOCK)) {
+                let known = earlier.next_if(|(at, _)| *at == offset).map(|(_, hash)| hash);
+                // The copy may have other bytes after a short block.
+                let is_zeros =
+                    block == &[0; BLOCK][..block.len()] && (known.is_none() || block.len() == BLOCK);
+                let hash = (!is_zeros).then(|| hash(block));
+                if hash != known {
+                    write(offset, block)?;
+                }
+                self.0.extend(hash.map(|hash| (offset, hash)));
+            }
+            let end = start + chunk.len() as u64;
+            advance(end - mem::replace(&mut done, end));
         }
+        advance(size - done);
+        self.0.extend(earlier);
+        self.0.shrink_to_fit();
         Ok(())
     }
 
     /// Follows a copy that was cut off at this size.
     pub(crate) fn truncate(&mut self, size: u64) {
-        let whole = Self::index(size);
-        self.0.truncate(whole + 1);
-        if let Some(last) = self.0.get_mut(whole) {
-            *last = if size.is_multiple_of(BLOCK as u64) { ZEROS } else { UNKNOWN };
+        self.0.retain(|(offset, _)| *offset < size);
+        if let Some((_, hash)) = self.0.last_mut().filter(|(offset, _)| *offset + BLOCK as u64 > size) {
+            *hash = UNKNOWN;
         }
-    }
-
-    fn index(offset: u64) -> usize {
-        usize::try_from(offset / BLOCK as u64).unwrap_or(usize::MAX)
-    }
-
-    /// Returns whether the block has changed.
-    fn replace(&mut self, index: usize, block: &[u8]) -> bool {
-        let known = self.0.get(index).copied().unwrap_or(ZEROS);
-        // The copy may have other bytes after a short block.
-        let hash = if block == &[0; BLOCK][..block.len()] && (known == ZEROS || block.len() == BLOCK) {
-            ZEROS
-        } else {
-            let mut hash = [0; size_of::<BlockHash>()];
-            blake3::Hasher::new().update(block).finalize_xof().fill(&mut hash);
-            BlockHash::from_le_bytes(hash)
-        };
-        if hash != known {
-            self.0.resize(self.0.len().max(index + 1), ZEROS);
-            self.0[index] = hash;
-        }
-        hash != known
     }
 }
 
-fn is_hole(file: &File, offset: u64, length: usize) -> bool {
-    match seek(file, SeekFrom::Data(offset)) {
-        Ok(data) => data >= offset + length as u64,
-        Err(error) => error == Errno::NXIO,
-    }
+fn hash(block: &[u8]) -> BlockHash {
+    let mut hash = BlockHash::default();
+    blake3::Hasher::new().update(block).finalize_xof().fill(&mut hash);
+    hash
 }
 
 #[cfg(test)]
@@ -108,6 +88,16 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     use super::*;
+
+    #[test]
+    fn holes_take_neither_steps_nor_memory() {
+        const SIZE: u64 = 200 << 30;
+        let (file, steps) = (tempfile::tempfile().unwrap(), std::cell::Cell::new(0));
+        file.write_all_at(b"end", SIZE - 3).unwrap();
+        let mut hashes = BlockHashes::<{ 16 << 10 }>::default();
+        hashes.update(&file, SIZE, |_, _| Ok(()), |_| steps.set(steps.get() + 1)).unwrap();
+        assert!(steps.get() < 100 && hashes.0.len() == 1, "{steps:?}");
+    }
 
     /// A move cuts its copy off, whereas a staging copy keeps the bytes after the end.
     #[test]

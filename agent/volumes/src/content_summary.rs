@@ -1,14 +1,24 @@
-//! What a backup has found in each volume, so that retention can recognize a loss of data.
+//! What a backup has found in each volume, so that retention can recognize a loss of data, and a restore knows the
+//! disk space that it needs.
 //!
 //! Invariant: empty files and the records of project files are not data.
 
-use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashSet},
+    fs,
+    path::Path,
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use rustic_core::{jiff::Timestamp, repofile::SnapshotFile};
 use skein_project_files::{SOURCE_RECORD, VOLUME_RECORD};
 
-use crate::snapshots::mark_empty;
+use crate::{
+    file_metadata::linked_inode,
+    holes::disk_usage,
+    snapshots::{mark_empty, set_disk_bytes},
+};
 
 /// Starts the tag `content=/VOLUME:BYTES:OLDEST`.
 const TAG: &str = "content=";
@@ -45,13 +55,23 @@ impl ContentSummary {
 
 /// Summarizes each volume while a backup lists its files. Clones share their result.
 #[derive(Clone, Default)]
-pub(crate) struct ContentCounter(Arc<Mutex<BTreeMap<String, ContentSummary>>>);
+pub(crate) struct ContentCounter(Arc<Mutex<BTreeMap<String, CountedVolume>>>);
+
+struct CountedVolume {
+    summary: ContentSummary,
+    disk_bytes: u64,
+    linked: HashSet<(u64, u64)>,
+}
 
 impl ContentCounter {
     pub(crate) fn add(&self, saved_as: &Path, found: &fs::Metadata) {
         let volume = saved_as.iter().nth(1).unwrap_or_default().to_string_lossy().into_owned();
         let mut volumes = self.0.lock();
-        let summary = volumes.entry(volume).or_insert(ContentSummary::EMPTY);
+        let new = || CountedVolume { summary: ContentSummary::EMPTY, disk_bytes: 0, linked: HashSet::new() };
+        let CountedVolume { summary, disk_bytes, linked } = volumes.entry(volume).or_insert_with(new);
+        if linked_inode(found).is_none_or(|inode| linked.insert(inode)) {
+            *disk_bytes += disk_usage(found);
+        }
         if found.is_file()
             && found.len() > 0
             && ![VOLUME_RECORD, SOURCE_RECORD].iter().any(|name| saved_as.ends_with(name))
@@ -63,7 +83,10 @@ impl ContentCounter {
     }
 
     pub(crate) fn write(&self, snapshot: &mut SnapshotFile) {
-        self.0.lock().iter().for_each(|(volume, summary)| summary.write(snapshot, volume));
+        for (volume, counted) in &*self.0.lock() {
+            counted.summary.write(snapshot, volume);
+            set_disk_bytes(snapshot, volume, counted.disk_bytes);
+        }
     }
 }
 

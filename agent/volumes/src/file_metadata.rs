@@ -54,7 +54,6 @@ pub(crate) fn describe(
     } else {
         (NodeType::File, 0)
     };
-    let is_linked = found.nlink() > 1 && !kind.is_dir();
     let modified = time(found.mtime(), found.mtime_nsec());
     let meta = Metadata {
         mode: Some(type_bits | to_go(found.mode())),
@@ -64,7 +63,7 @@ pub(crate) fn describe(
         uid: Some(found.uid()),
         gid: Some(found.gid()),
         inode: found.ino(),
-        device_id: if is_linked { found.dev() } else { 0 },
+        device_id: linked_inode(found).map_or(0, |(device, _)| device),
         size: if kind.is_file() { found.len() } else { 0 },
         links: if kind.is_dir() { 0 } else { found.nlink() },
         extended_attributes: serde_json::from_value(attributes(path, problems)?)?,
@@ -76,6 +75,17 @@ pub(crate) fn describe(
 /// Whether a node still describes this file.
 pub(crate) fn is_current(node: &Node, found: &fs::Metadata) -> bool {
     node.meta.inode == found.ino() && node.meta.ctime == time(found.ctime(), found.ctime_nsec())
+}
+
+/// Identifies a file that has several names.
+pub(crate) fn linked_inode(found: &fs::Metadata) -> Option<(u64, u64)> {
+    (!found.is_dir() && found.nlink() > 1).then(|| (found.dev(), found.ino()))
+}
+
+/// Like [`linked_inode`], for a saved file.
+pub(crate) fn link_identity(node: &Node) -> Option<(u64, u64)> {
+    let meta = &node.meta;
+    (!node.is_dir() && meta.links > 1 && meta.device_id != 0).then_some((meta.device_id, meta.inode))
 }
 
 fn to_go(mode: u32) -> u32 {

@@ -11,12 +11,16 @@ mod bucket;
 mod budget;
 mod cluster;
 mod completeness;
+mod content;
 mod content_summary;
 mod directory;
+mod disk_space;
 mod explain;
 mod file_metadata;
+mod holes;
 mod index;
 mod key_agreement;
+mod known_keys;
 mod pipe;
 mod problems;
 mod progress;
@@ -37,7 +41,7 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use rayon::ThreadPoolBuilder;
 use skein_volumes_protocol::{
-    Backup, BackupOptions, FromProcess, Replica, RepositoryOperation, RepositoryTask,
+    Backup, BackupOptions, FromProcess, Replica, RepositoryConfig, RepositoryOperation, RepositoryTask,
 };
 
 use crate::{
@@ -71,7 +75,8 @@ fn main() -> ExitCode {
     if pipe::send(&last).is_ok() { code } else { ExitCode::FAILURE }
 }
 
-fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Backup>, String> {
+fn perform(RepositoryTask { repository, work, keys }: RepositoryTask) -> Result<Vec<Backup>, String> {
+    known_keys::init(keys);
     match work {
         // A stopped service waits for the last pass, so a move keeps the normal priority.
         RepositoryOperation::Send { volumes } => transfer::sender::run(volumes).map(|()| Vec::new()),
@@ -80,7 +85,7 @@ fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Ba
             thaw(after, files);
             Ok(Vec::new())
         }
-        work => use_repository(RepositoryTask { repository, work }),
+        work => use_repository(repository, work),
     }
 }
 
@@ -92,7 +97,7 @@ fn thaw(after: Duration, files: Vec<(PathBuf, String)>) {
     }
 }
 
-fn use_repository(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Backup>, String> {
+fn use_repository(repository: RepositoryConfig, work: RepositoryOperation) -> Result<Vec<Backup>, String> {
     // The priority belongs to a thread, which cannot raise it again.
     let urgent = ThreadPoolBuilder::new().num_threads(1).build().map_err(|error| error.to_string())?;
     // Failures are harmless: the backup only competes more with the node's containers.
@@ -111,6 +116,10 @@ fn use_repository(RepositoryTask { repository, work }: RepositoryTask) -> Result
         }
         RepositoryOperation::Restore { backup, volumes, options } => {
             restore::run(&access, &agent, &backup, &volumes, &options).map(only)
+        }
+        RepositoryOperation::CheckSpace { backup, volumes, path, reserved_bytes } => {
+            restore::check_space(&access, &backup, &volumes, &path.unwrap_or_default(), reserved_bytes)
+                .map(only)
         }
         RepositoryOperation::List { service, slot } => {
             let mut all = Vec::new();

@@ -19,6 +19,7 @@ use crate::{
     directory::DirectoryBackend,
     explain::{explain, is_not_found, is_unavailable},
     key_agreement::{self, KeyFiles},
+    known_keys,
     problems::BackupErrors,
     progress::ProgressReporter,
     recording_backend::ErrorRecordingBackend,
@@ -231,14 +232,41 @@ impl RepositoryOpener {
         if closed.config_id()?.is_none() {
             return Ok(None);
         }
+        for key in closed.list()?.filter_map(|id| known_keys::get(&self.key_name(&id).ok()?)) {
+            match self.closed()?.open(&Credentials::Masterkey(key)) {
+                Err(error) if !is_unavailable(&error) => {}
+                opened => return opened.map(Some),
+            }
+        }
         let error = match self.closed()?.open(&Credentials::Password(self.password.clone())) {
-            Err(error) if !error.is_incorrect_password() && !is_unavailable(&error) => error,
-            opened => return opened.map(Some),
+            Ok(opened) => {
+                opened.key_id().iter().for_each(|id| self.remember(id, &opened.key()));
+                return Ok(Some(opened));
+            }
+            Err(error) if error.is_incorrect_password() || is_unavailable(&error) => return Err(error),
+            Err(error) => error,
         };
         // rustic uses the first key file that it can decrypt, which may hold a proposal that was not chosen.
-        let mut keys = closed.list()?.filter_map(|id| closed.read_master_key(&id, &self.password).ok());
+        let mut keys = closed.list()?.filter_map(|id| self.master_key(&id).ok());
         let opened = keys.find_map(|key| self.closed().ok()?.open(&Credentials::Masterkey(key)).ok());
         opened.map(Some).ok_or(error)
+    }
+
+    fn key_name(&self, file: &KeyId) -> RusticResult<String> {
+        Ok(known_keys::name(&self.files.read_full(FileType::Key, file)?, &self.password))
+    }
+
+    fn remember(&self, file: &KeyId, key: &MasterKey) {
+        if let Ok(name) = self.key_name(file) {
+            known_keys::add(name, key);
+        }
+    }
+
+    fn master_key(&self, file: &KeyId) -> RusticResult<MasterKey> {
+        if let Some(known) = known_keys::get(&self.key_name(file)?) {
+            return Ok(known);
+        }
+        self.closed()?.read_master_key(file, &self.password).inspect(|key| self.remember(file, key))
     }
 
     fn create(&self) -> RusticResult<Repository> {
@@ -281,10 +309,9 @@ impl KeyFiles for RepositoryOpener {
     type Error = Box<RusticError>;
 
     fn read_all(&self) -> RusticResult<Vec<ProposedKey>> {
-        let closed = self.closed()?;
-        let mut files: Vec<KeyId> = closed.list()?.collect();
+        let mut files: Vec<KeyId> = self.closed()?.list()?.collect();
         files.sort_unstable();
-        let keys = files.iter().map(|id| closed.read_master_key(id, &self.password).map(ProposedKey));
+        let keys = files.iter().map(|id| self.master_key(id).map(ProposedKey));
         // A file that is gone was withdrawn.
         keys.filter(|key| !matches!(key, Err(error) if is_not_found(error))).collect()
     }

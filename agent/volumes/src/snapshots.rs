@@ -24,8 +24,11 @@ const SERVICE: &str = "service=";
 const SLOT: &str = "replica=";
 const CLUSTER: &str = "cluster=";
 const STACK: &str = "stack=";
+const POINT: &str = "point=";
 /// The tag for each volume without any content.
 const EMPTY: &str = "empty=";
+/// Starts the tag `disk=/VOLUME:BYTES`.
+const DISK: &str = "disk=";
 /// The tag of a backup that contains a command's output.
 pub(crate) const CONTENT: &str = "dump";
 /// The tag of a snapshot that exists only while a volume is copied. It must not collide with a user's tag.
@@ -51,10 +54,26 @@ pub(crate) fn mark_empty(snapshot: &mut SnapshotFile, volume: &str) {
     snapshot.tags.add(format!("{EMPTY}/{volume}"));
 }
 
+pub(crate) fn set_disk_bytes(snapshot: &mut SnapshotFile, volume: &str, bytes: u64) {
+    snapshot.tags.add(format!("{DISK}/{volume}:{bytes}"));
+}
+
+/// The disk space that a volume used, if that was recorded, or the size of a dump.
+pub(crate) fn disk_bytes(snapshot: &SnapshotFile, volume: &str) -> Option<u64> {
+    let prefix = format!("{DISK}/{}:", volume.trim_start_matches('/'));
+    let dump = snapshot.summary.as_ref().filter(|_| is_content(snapshot));
+    let tagged = snapshot.tags.iter().find_map(|tag| tag.strip_prefix(&prefix)?.parse().ok());
+    tagged.or(dump.map(|summary| summary.total_bytes_processed))
+}
+
 /// Returns the paths of the volumes, or the dump, that were not empty.
 pub(crate) fn paths_with_data(snapshot: &SnapshotFile) -> impl Iterator<Item = &String> {
     let has_data = snapshot.summary.as_ref().is_none_or(|summary| summary.total_bytes_processed > 0);
     snapshot.paths.iter().filter(move |path| has_data && !snapshot.tags.contains(&format!("{EMPTY}{path}")))
+}
+
+pub(crate) fn set_point(snapshot: &mut SnapshotFile, point: &str) {
+    snapshot.tags.add(format!("{POINT}{point}"));
 }
 
 pub(crate) fn set_warnings(snapshot: &mut SnapshotFile, warnings: &[String]) {
@@ -83,6 +102,7 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> Option<Backup> {
 pub(crate) fn describe_as(replica: Replica, snapshot: &SnapshotFile) -> Backup {
     let volumes = snapshot.paths.iter().filter_map(|path| path.strip_prefix('/').map(str::to_owned));
     let summary = snapshot.summary.as_ref();
+    let size_bytes = summary.map(|summary| summary.total_bytes_processed).unwrap_or_default();
     let took = summary.and_then(|summary| Duration::try_from_secs_f64(summary.backup_duration).ok());
     let created_at = u64::try_from(snapshot.time.timestamp().as_millisecond()).unwrap_or_default();
     Backup {
@@ -90,9 +110,16 @@ pub(crate) fn describe_as(replica: Replica, snapshot: &SnapshotFile) -> Backup {
         created_at,
         replica,
         volumes: if is_content(snapshot) { Vec::new() } else { volumes.collect() },
-        size_bytes: summary.map(|summary| summary.total_bytes_processed).unwrap_or_default(),
+        size_bytes,
+        disk_bytes: snapshot
+            .paths
+            .iter()
+            .map(|path| disk_bytes(snapshot, path).unwrap_or(size_bytes))
+            .collect(),
+        file_count: summary.map(|summary| summary.total_files_processed).unwrap_or_default(),
         added_bytes: summary.map(|summary| summary.data_added_packed).unwrap_or_default(),
         warnings: snapshot.description.iter().flat_map(|text| text.lines()).map(str::to_owned).collect(),
+        point: snapshot.tags.iter().find_map(|tag| tag.strip_prefix(POINT)).unwrap_or_default().to_owned(),
         took_ms: took.and_then(|took| u64::try_from(took.as_millis()).ok()).unwrap_or_default(),
     }
 }

@@ -21,15 +21,16 @@ use parking_lot::Mutex;
 use rustic_core::{
     BlobId, ErrorKind, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
     jiff::Timestamp,
-    repofile::{BlobType, Node, SnapshotFile},
+    repofile::{BlobType, Metadata, Node, SnapshotFile},
 };
 use skein_volumes_protocol::{BackupOptions, STAGING_REMEDY, pause_exceeded};
 
 use crate::{
     content_summary::ContentCounter,
-    file_metadata::is_current,
+    file_metadata::{is_current, link_identity},
+    holes::{FileSlice, disk_usage},
     problems::BackupErrors,
-    staging_file::{FileSlice, StagingFile, disk_usage},
+    staging_file::StagingFile,
     volume_source::{ErrorRecordingReader, VolumeSource, open_regular},
 };
 
@@ -129,6 +130,7 @@ impl StagingCopy {
     /// Must run while the writers are paused.
     pub(crate) fn refresh(mut self, problems: &BackupErrors) -> Result<StagedVolumes, String> {
         let (mut entries, mut refreshed, read_in_place) = (Vec::new(), Vec::new(), Arc::default());
+        let mut linked = HashMap::<_, (Metadata, Option<FileSlice>)>::new();
         for ReadSourceEntry { path: saved_as, mut node, open } in self.source.entries().flatten() {
             let Some(path) = open.filter(|_| node.is_file()).map(|file| file.path) else {
                 entries.push(ReadSourceEntry { path: saved_as, node, open: None });
@@ -136,9 +138,14 @@ impl StagingCopy {
             };
             let ctime = node.meta.ctime.map_or(i64::MAX, Timestamp::as_second);
             let is_active = is_newer(ctime, Some(self.times.current));
-            let copy = match self.copies.remove(&path) {
-                Some((found, copy)) if !is_active && is_current(&node, &found) => Some(copy),
-                None if !is_active => None,
+            let inode = link_identity(&node);
+            let copy = match (inode.and_then(|inode| linked.get(&inode)), self.copies.remove(&path)) {
+                (Some((meta, copy)), _) => {
+                    node.meta.clone_from(meta);
+                    copy.clone()
+                }
+                (None, Some((found, copy))) if !is_active && is_current(&node, &found) => Some(copy),
+                (None, None) if !is_active => None,
                 _ => {
                     let copy = open_unchanged(&path, &node)
                         .and_then(|file| self.file.copy(&path, &file, node.meta.size));
@@ -148,6 +155,7 @@ impl StagingCopy {
                     Some(copy.map_err(|error| not_copied(&path, &error))?)
                 }
             };
+            linked.extend(inode.map(|inode| (inode, (node.meta.clone(), copy.clone()))));
             let file = StagedFile {
                 path,
                 copy,
@@ -248,6 +256,10 @@ impl ReadSourceOpen for StagedFile {
         }
         self.open()
     }
+
+    fn skip_hole(file: &mut Self::Reader) -> (u64, u64) {
+        file.reader.skip_hole()
+    }
 }
 
 #[cfg(test)]
@@ -304,6 +316,17 @@ mod tests {
             assert!(is_read_first || read(&staged).is_none());
             assert!(save().is_err());
         }
+    }
+
+    #[test]
+    fn the_names_of_a_file_share_one_copy() {
+        let (directory, file, copy) = prepare(None, Timestamp::now());
+        fs::hard_link(file, directory.path().join("link")).unwrap();
+        assert_eq!(copy.source.files().count(), 1);
+        let staged = copy.refresh(&BackupErrors::default()).unwrap();
+        let range = |at: usize| staged.entries[at].open.clone().unwrap().copy.unwrap().range;
+        assert_eq!((range(1), &staged.entries[1].node.meta), (range(2), &staged.entries[2].node.meta));
+        assert_eq!(read(&staged).unwrap(), "old");
     }
 
     #[test]

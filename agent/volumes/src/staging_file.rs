@@ -5,8 +5,8 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    fs::{self, File},
-    io::{self, Read},
+    fs::File,
+    io,
     ops::Range,
     os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
@@ -19,7 +19,10 @@ use rustix::{
 };
 use skein_volumes_protocol::STAGING_REMEDY;
 
-use crate::block_hashes::BlockHashes;
+use crate::{
+    block_hashes::BlockHashes,
+    holes::{FileSlice, disk_usage},
+};
 
 /// The unit in which a copy is compared with its original.
 const BLOCK: usize = 64 << 10;
@@ -38,17 +41,6 @@ pub(crate) struct StagingFile {
     /// The disk usage of each file that has a reflink.
     reflinks: HashMap<PathBuf, u64>,
     devices_without_reflinks: HashSet<u64>,
-}
-
-/// Reads a part of a file.
-#[derive(Clone)]
-pub(crate) struct FileSlice {
-    pub(crate) file: Arc<File>,
-    pub(crate) range: Range<u64>,
-}
-
-pub(crate) fn disk_usage(found: &fs::Metadata) -> u64 {
-    found.blocks() * 512
 }
 
 impl StagingFile {
@@ -150,17 +142,10 @@ fn unnamed_file(directory: &Path) -> io::Result<(File, u64)> {
     Ok((file, disk.f_bavail * disk.f_frsize / 2))
 }
 
-impl Read for FileSlice {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let size = buffer.len().min(usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX));
-        self.file.read_exact_at(&mut buffer[..size], self.range.start)?;
-        self.range.start += size as u64;
-        Ok(size)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -19,19 +19,23 @@ use std::{
 
 use parking_lot::Mutex;
 use rustic_core::{
-    RusticResult,
+    RusticError, RusticResult,
     repofile::{Node, NodeType},
 };
 
 use crate::{
-    explain::is_corrupt, file_metadata, index::Indexed, problems::BackupErrors, progress::ProgressReporter,
+    content::{self, BLOCK, Totals},
+    disk_space,
+    explain::is_corrupt,
+    file_metadata,
+    index::Indexed,
+    problems::BackupErrors,
+    progress::ProgressReporter,
     repository::RepositoryOpener,
 };
 
 /// The number of files written concurrently. Small files mostly wait for the repository.
 const FILES_AT_ONCE: usize = 8;
-/// The granularity of holes in sparse files: the block size of most file systems.
-const HOLE: usize = 4096;
 
 fn failed(path: &Path, error: impl Display) -> String {
     format!("failed to restore {}: {error}", path.display())
@@ -89,18 +93,47 @@ pub(crate) fn restore(
 fn write(repository: &Indexed, access: &RepositoryOpener, path: &Path, file: &Node) -> Result<(), String> {
     let RepositoryOpener { progress, problems, .. } = access;
     let new = File::create_new(path).map_err(|error| failed(path, error))?;
-    let mut content = ProgressWriter { writer: SparseFileWriter { file: new, end: 0 }, progress };
-    repository.dump(file, &mut content).map_err(|error| {
-        // The cause is either the repository or this machine's disk.
+    let mut output = ProgressWriter { writer: SparseFileWriter { file: new, end: 0 }, progress };
+    // The cause is either the repository or this machine's disk.
+    let explain = |error: Box<RusticError>| {
         failed(path, if is_corrupt(&error) { access.explain(&error) } else { error.display_log() })
-    })?;
-    let SparseFileWriter { file: written, end } = content.writer;
+    };
+    for run in content::runs(repository, file).map_err(explain)? {
+        if run.is_hole {
+            output.writer.end += run.bytes;
+            progress.add_bytes(run.bytes);
+        } else {
+            run.write(repository, &mut output).map_err(explain)?;
+        }
+    }
+    let SparseFileWriter { file: written, end } = output.writer;
+    // The hashes prove that this is what the backup has read, so the difference arose before.
+    if end != file.meta.size {
+        problems.warn(format!("{path:?} has {end} bytes, but had {} when it was listed", file.meta.size));
+    }
     written
         .set_len(end)
         .and_then(|()| file_metadata::apply(path, file, problems))
         .map_err(|error| failed(path, error))?;
     progress.add_file();
     Ok(())
+}
+
+/// Counts what a directory has on disk.
+pub(crate) fn count(directory: &Path) -> io::Result<Totals> {
+    let (mut totals, mut pending) = (Totals::default(), vec![directory.to_owned()]);
+    while let Some(directory) = pending.pop() {
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            let found = entry.metadata()?;
+            if found.is_dir() {
+                pending.push(entry.path());
+            } else {
+                totals = totals + Totals { files: 1, bytes: if found.is_file() { found.len() } else { 0 } };
+            }
+        }
+    }
+    Ok(totals)
 }
 
 /// The remaining entries of the directory that is being restored.
@@ -150,11 +183,7 @@ impl<I: Iterator<Item = RusticResult<(PathBuf, Node)>>> TreeRestorer<I> {
 
     /// Returns the path of an earlier hard link to the same file.
     fn original(&mut self, path: &Path, node: &Node) -> Option<PathBuf> {
-        let meta = &node.meta;
-        if node.is_dir() || meta.links < 2 || meta.device_id == 0 {
-            return None;
-        }
-        let key = (meta.device_id, meta.inode);
+        let key = file_metadata::link_identity(node)?;
         let known = self.originals.get(&key).cloned();
         if known.is_none() {
             self.originals.insert(key, path.to_owned());
@@ -181,10 +210,11 @@ struct SparseFileWriter {
 
 impl Write for SparseFileWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        disk_space::check_write(&self.file, bytes.len())?;
         let mut rest = bytes;
         while !rest.is_empty() {
-            let is_hole = is_zero(&rest[..HOLE.min(rest.len())]);
-            let alike = rest.chunks(HOLE).take_while(|part| is_zero(part) == is_hole);
+            let is_hole = is_zero(&rest[..BLOCK.min(rest.len())]);
+            let alike = rest.chunks(BLOCK).take_while(|part| is_zero(part) == is_hole);
             let (part, after) = rest.split_at(alike.map(<[u8]>::len).sum());
             if !is_hole {
                 self.file.write_all_at(part, self.end)?;
@@ -201,7 +231,7 @@ impl Write for SparseFileWriter {
 }
 
 fn is_zero(part: &[u8]) -> bool {
-    part == &[0; HOLE][..part.len()]
+    part == &[0; BLOCK][..part.len()]
 }
 
 pub(crate) struct ProgressWriter<'a, W> {

@@ -7,10 +7,10 @@
 //! `rustic_core` detects which files have changed, and stores them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     ffi::OsString,
     fs::{self, File},
-    io::{self, Read, Take},
+    io::{self, Read},
     path::{Path, PathBuf},
     vec,
 };
@@ -28,7 +28,11 @@ use skein_project_files::{SINGLE_FILE, SOURCE_RECORD, VOLUME_RECORD};
 use skein_volumes_protocol::VolumeDirectory;
 
 use crate::{
-    content_summary::ContentCounter, file_metadata, problems::BackupErrors, progress::ProgressReporter,
+    content_summary::ContentCounter,
+    file_metadata::{self, linked_inode},
+    holes::FileSlice,
+    problems::BackupErrors,
+    progress::ProgressReporter,
 };
 
 pub(crate) struct VolumeSource {
@@ -74,9 +78,10 @@ impl VolumeSource {
         }
     }
 
-    /// The local path and the metadata of each regular file.
+    /// The local path and the metadata of each regular file, under the first of its names.
     pub(crate) fn files(&self) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
-        self.walk().files()
+        let mut seen = HashSet::new();
+        self.walk().files().filter(move |(_, found)| linked_inode(found).is_none_or(|one| seen.insert(one)))
     }
 }
 
@@ -85,7 +90,7 @@ impl ReadSource for VolumeSource {
     type Iter = Entries;
 
     fn size(&self) -> RusticResult<Option<u64>> {
-        let files = self.files().filter(|(path, _)| !path.ends_with(VOLUME_RECORD));
+        let files = self.walk().files().filter(|(path, _)| !path.ends_with(VOLUME_RECORD));
         Ok(Some(files.map(|(_, found)| found.len()).sum()))
     }
 
@@ -270,17 +275,17 @@ pub(crate) struct VolumeFile {
 
 impl VolumeFile {
     /// The file may have been replaced since it was listed. Returns `None` if it is no longer a regular file.
-    fn open_current(&self, node: Option<&mut Node>) -> io::Result<Option<Take<File>>> {
+    fn open_current(&self, node: Option<&mut Node>) -> io::Result<Option<FileSlice>> {
         let Some((file, found)) = open_regular(&self.path)? else { return Ok(None) };
         if let Some(node) = node.filter(|node| !file_metadata::is_current(node, &found)) {
             *node = file_metadata::describe(&self.path, &node.name(), &found, &self.problems)?;
         }
         // A growing file, such as a log, is saved only up to the size that it has now.
-        Ok(Some(file.take(found.len())))
+        Ok(Some(FileSlice { file: file.into(), range: 0..found.len() }))
     }
 
     /// rustic omits the file if this fails.
-    fn reader(self, node: Option<&mut Node>) -> RusticResult<ErrorRecordingReader<Take<File>>> {
+    fn reader(self, node: Option<&mut Node>) -> RusticResult<ErrorRecordingReader<FileSlice>> {
         let opened = self.open_current(node);
         let Self { path, problems } = self;
         match opened {
@@ -293,7 +298,7 @@ impl VolumeFile {
 }
 
 impl ReadSourceOpen for VolumeFile {
-    type Reader = ErrorRecordingReader<Take<File>>;
+    type Reader = ErrorRecordingReader<FileSlice>;
 
     fn open(self) -> RusticResult<Self::Reader> {
         self.reader(None)
@@ -301,6 +306,10 @@ impl ReadSourceOpen for VolumeFile {
 
     fn open_node(self, node: &mut Node) -> RusticResult<Self::Reader> {
         self.reader(Some(node))
+    }
+
+    fn skip_hole(file: &mut Self::Reader) -> (u64, u64) {
+        file.reader.skip_hole()
     }
 }
 

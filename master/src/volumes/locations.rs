@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use skein_common::NodeId;
-use skein_master_planner::volume_tasks::coverage::unclaimed_host_paths;
+use skein_master_planner::volume_tasks::{coverage::unclaimed_host_paths, restore_points::best_copy_of};
 use skein_master_state::{
     ClusterState,
     state::volumes::HostPath,
@@ -48,14 +48,17 @@ pub(super) fn host_paths(state: &ClusterState, work: &VolumeWork) -> Vec<v1::Hom
         VolumeWork::Restore(restore) => restore.volumes.contains(&path.name),
         _ => state.volumes().saved_host_paths(service).contains(path),
     });
-    let describe = |HostPath { name, path }| v1::HomeVolume {
+    paths.into_iter().map(describe_host_path).collect()
+}
+
+pub(super) fn describe_host_path(HostPath { name, path }: HostPath) -> v1::HomeVolume {
+    v1::HomeVolume {
         name,
         path: path.display().to_string(),
         project_directory: "/".to_owned(),
         stale: false,
         is_host_path: true,
-    };
-    paths.into_iter().map(describe).collect()
+    }
 }
 
 impl LeaderVolumes {
@@ -78,8 +81,11 @@ impl LeaderVolumes {
         v1::SurveyStorageResponse { nodes: responses.into_iter().flatten().flatten().collect() }
     }
 
-    /// Rejects a node that has files in a host path that the restore would claim.
+    /// Rejects a node that lacks space, or has files in a host path that the restore would claim.
     pub async fn check_vacant(&self, restore: &RestoreWork, node: NodeId) -> Result<(), VolumeError> {
+        if let Some(backup) = &restore.backup {
+            self.check_room(node, backup, &restore.volumes, &restore.path, 0).await?;
+        }
         let state = self.store.snapshot();
         let paths = unclaimed_host_paths(&state, restore, node);
         if paths.is_empty() {
@@ -124,12 +130,9 @@ impl LeaderVolumes {
     async fn delete_if_expired(self: &Arc<Self>, node: NodeId, volume: String) -> Result<(), VolumeError> {
         let absence = self.check_absent(node, &volume).await;
         // A deployment may have mounted it in the meantime.
-        if !self
-            .store
-            .snapshot()
-            .volumes()
-            .expired_volumes(self.store.now())
-            .contains(&(node, volume.clone()))
+        let state = self.store.snapshot();
+        if !state.volumes().expired_volumes(self.store.now()).contains(&(node, volume.clone()))
+            || best_copy_of(&state, node, &volume).is_some()
         {
             return Ok(());
         }

@@ -214,6 +214,7 @@ impl FakeBackupRepository {
             | Task::RestoreCopy(_)
             | Task::DeleteCopy(_)
             | Task::Survey(_)
+            | Task::CheckSpace(_)
             | Task::SendVolumes(_)
             | Task::ReceiveVolumes(_) => {}
         }
@@ -230,7 +231,7 @@ fn kind(task: &v1::VolumeTask) -> &'static str {
     match task.task.as_ref().unwrap() {
         Task::Open(_) => "open",
         Task::Verify(_) => "verify",
-        Task::Survey(_) => "survey",
+        Task::Survey(_) | Task::CheckSpace(_) => "survey",
         Task::BackUp(_) => "backup",
         Task::Restore(_) => "restore",
         Task::ListBackups(_) => "list",
@@ -332,7 +333,8 @@ async fn replica_is_backed_up_and_restored_on_another_node() {
     let listed: Vec<_> = listed.volumes.iter().map(|one| (&one.node, one.last_backup_at.is_some())).collect();
     let other = if home == "n1" { "n2" } else { "n1" }.to_owned();
     assert!(listed.contains(&(&home, true)) && listed.contains(&(&other, false)), "{listed:?}");
-    let remove = v1::RemoveVolumeRequest { node: home.clone(), name: "data".to_owned(), all_copies: false };
+    let remove =
+        v1::RemoveVolumeRequest { node: home.clone(), name: "data".to_owned(), ..Default::default() };
     let refused = volumes.remove_volume(remove.clone()).await.unwrap_err();
     assert!(refused.message().contains("holds data for db.1"), "{refused}");
 

@@ -2,12 +2,13 @@
 //! the growth of the repository.
 
 mod cold;
+mod costs;
 
 use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
-pub use self::cold::measure as measure_cold;
+pub use self::{cold::measure as measure_cold, costs::measure as measure_costs};
 use super::{
     BenchSettings, process_usage,
     results::{BenchMeasurement, MeasurementUnit, ResultTable},

@@ -46,6 +46,22 @@ pub fn pause_exceeded(limit: Duration, detail: &str) -> String {
 pub struct RepositoryTask {
     pub repository: RepositoryConfig,
     pub work: RepositoryOperation,
+    /// What earlier processes have sent as [`FromProcess::Key`]; `None` = send no such message.
+    #[serde(default)]
+    pub keys: Option<Vec<KnownKey>>,
+}
+
+/// A repository's decrypted key. Only the process interprets it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownKey {
+    pub name: String,
+    pub key: String,
+}
+
+impl std::fmt::Debug for KnownKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("KnownKey").finish_non_exhaustive()
+    }
 }
 
 /// A repository in restic's format. It does not implement `Debug`, because it contains a password.
@@ -109,6 +125,9 @@ pub enum RepositoryOperation {
         #[serde(default)]
         options: RestoreOptions,
     },
+    /// Returns the backup, with a warning if `Restore` would not fit along with `reserved_bytes`. The directories may
+    /// exist, and a dump is counted for one.
+    CheckSpace { backup: String, volumes: Vec<VolumeDirectory>, path: Option<PathBuf>, reserved_bytes: u64 },
     /// Lists the backups of a service or, without a name, of all. Backups of other clusters are included.
     List { service: Option<String>, slot: Option<u32> },
     /// Deletes a service's expired backups, leftover copies and unreferenced data.
@@ -224,8 +243,10 @@ pub struct BackupRetentionRules {
 }
 
 /// The messages that the agent sends after the task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToProcess {
+    /// May precede [`Self::End`]. It is saved as [`Backup::point`].
+    Point(String),
     /// The reply to [`FromProcess::Opened`].
     Start,
     /// The next chunk of data, of this many bytes, follows.
@@ -237,6 +258,8 @@ pub enum ToProcess {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromProcess {
     Progress(TransferProgress),
+    /// A key that has been derived from a password, for later tasks.
+    Key(KnownKey),
     /// The repository is open. For a backup it is writable; for a restore it has all the data of the backup. Sent only
     /// if the task has `waits_for_start`.
     Opened,
@@ -268,9 +291,18 @@ pub struct Backup {
     /// The names of the volumes; empty if the output of a command was saved.
     pub volumes: Vec<String>,
     pub size_bytes: u64,
+    /// The disk space that each volume, or the dump, used.
+    #[serde(default)]
+    pub disk_bytes: Vec<u64>,
+    /// The number of entries other than directories.
+    #[serde(default)]
+    pub file_count: u64,
     /// The number of bytes that the backup added to the repository.
     pub added_bytes: u64,
     pub took_ms: u64,
+    /// The moment in its stack's life, which only the masters interpret. It has no commas.
+    #[serde(default)]
+    pub point: String,
     /// The files and attributes that could not be saved or restored, one line each. The number of lines is limited.
     #[serde(default)]
     pub warnings: Vec<String>,

@@ -17,14 +17,10 @@ use skein_volumes_protocol::{FromProcess, VolumeDirectory};
 
 use super::{BLOCK, Record, StreamPath, at};
 use crate::{
-    file_metadata,
+    disk_space, file_metadata,
     pipe::{self, AgentDataReader},
     problems::BackupErrors,
 };
-
-const MIB: u64 = 1 << 20;
-/// The copy must not fill a disk that other services use, and the volumes may grow during it.
-const SPARE_BYTES: u64 = 256 * MIB;
 
 pub(super) struct VolumeReceiver {
     volumes: Vec<VolumeDirectory>,
@@ -88,15 +84,11 @@ impl VolumeReceiver {
 
     /// The volumes are nearly always on one disk, so each must have space for all of them.
     fn check_space(&self, bytes: u64) -> io::Result<()> {
-        for directory in self.volumes.iter().filter_map(|volume| volume.folder.parent()) {
-            let disk = rustix::fs::statvfs(directory)?;
-            let (free, needed) = (disk.f_bavail * disk.f_frsize, bytes.saturating_add(SPARE_BYTES));
-            if free < needed {
+        for volume in &self.volumes {
+            if let Some(shortage) = disk_space::shortage([(volume.folder.as_path(), bytes)], 0)? {
                 return Err(io::Error::other(format!(
-                    "they need {} MiB, but the disk has {} MiB free: free up space, choose another node with \
-                     skein volume move, or raise the size of a replicated volume",
-                    needed / MIB,
-                    free / MIB
+                    "{shortage}: free up space, choose another node with skein volume move, or raise the size of a \
+                     replicated volume"
                 )));
             }
         }

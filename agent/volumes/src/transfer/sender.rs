@@ -17,12 +17,12 @@ use skein_volumes_protocol::VolumeDirectory;
 use super::{BLOCK, Record, StreamPath, at};
 use crate::{
     block_hashes::BlockHashes,
-    file_metadata::describe,
+    file_metadata::{describe, linked_inode},
+    holes::disk_usage,
     pipe::{AgentDataWriter, AgentSignals},
     problems::BackupErrors,
     progress::ProgressReporter,
     staging::is_newer,
-    staging_file::disk_usage,
     volume_source::{VolumeSource, open_regular},
 };
 
@@ -144,7 +144,7 @@ impl<W: Write> VolumeSender<W> {
                 continue;
             }
             self.progress.add_file();
-            let inode = (found.is_file() && found.nlink() > 1).then(|| (found.dev(), found.ino()));
+            let inode = linked_inode(&found);
             let kind = match inode.and_then(|inode| originals.get(&inode)) {
                 Some(original) => EntryKind::HardLink(original.clone()),
                 None if found.is_file() => EntryKind::File,

@@ -115,13 +115,51 @@ fn prune_keeps_the_last_backup_in_which_a_volume_had_data() {
     assert_eq!(site.keep_last().unwrap().len(), 2);
 }
 
-/// Prunes as if all packs were old enough to be repacked or marked for deletion.
-fn prune_a_day_later(site: &RepositoryFixture) {
-    use rustic_core::{Credentials, PruneOptions, Repository, RepositoryBackends, RepositoryOptions};
+/// Each blob in it is authentic, so only its hash shows that it is the wrong one.
+#[test]
+fn a_restore_rejects_the_pack_of_another_backup() {
+    let site = RepositoryFixture::with_photo();
+    let (saved, pack) = (site.save(), site.largest_pack());
+    let known = site.packs();
+    fs::write(site.path("data/photo"), Vec::from_iter(noise(100_000).into_iter().rev())).unwrap();
+    site.save();
+    let size = |path: &Path| path.metadata().unwrap().len();
+    let other = site.packs().into_iter().find(|one| !known.contains(one) && size(one) == size(&pack));
+    fs::rename(other.unwrap(), pack).unwrap();
+    let reason = site.restore(&saved, "restored").unwrap_err();
+    assert!(reason.contains("contains corrupt data"), "{reason}");
+}
+
+#[test]
+fn a_restore_rejects_a_backup_that_has_less_than_it_recorded() {
+    let site = RepositoryFixture::with_photo();
+    let saved = site.save();
+    let repository = open(&site);
+    let mut snapshot = repository.get_all_snapshots().unwrap().remove(0);
+    snapshot.summary.as_mut().unwrap().total_bytes_processed += 1;
+    let original = snapshot.id;
+    repository.save_snapshots(vec![snapshot]).unwrap();
+    repository.delete_snapshots(&[original]).unwrap();
+    let reason = site.restore(&site.backups()[0], "restored").unwrap_err();
+    assert!(
+        reason.contains(&format!("has 1 files with {} bytes, but recorded", saved.size_bytes)),
+        "{reason}"
+    );
+    assert!(!site.path("restored").exists());
+}
+
+fn open(site: &RepositoryFixture) -> rustic_core::Repository<rustic_core::OpenStatus> {
+    use rustic_core::{Credentials, Repository, RepositoryBackends, RepositoryOptions};
     let files = directory::DirectoryBackend::open(site.repository().to_str().unwrap()).unwrap();
     let backends = RepositoryBackends::new(std::sync::Arc::new(files), None);
     let repository = Repository::new(&RepositoryOptions::default().no_cache(true), &backends).unwrap();
-    let repository = repository.open(&Credentials::Password("secret".to_owned())).unwrap();
+    repository.open(&Credentials::Password("secret".to_owned())).unwrap()
+}
+
+/// Prunes as if all packs were old enough to be repacked or marked for deletion.
+fn prune_a_day_later(site: &RepositoryFixture) {
+    use rustic_core::PruneOptions;
+    let repository = open(site);
     let options = PruneOptions::default().repack_all(true).max_repack(rustic_core::LimitOption::Unlimited);
     repository.prune(&options, repository.prune_plan(&options).unwrap()).unwrap();
 }

@@ -4,6 +4,7 @@
 
 mod bucket;
 mod cluster;
+mod costs;
 mod damage;
 #[allow(dead_code)]
 #[path = "../../src/directory.rs"]
@@ -49,6 +50,10 @@ impl VolumesChildProcess {
         work: RepositoryOperation,
         environment: &[(&str, PathBuf)],
     ) -> Self {
+        Self::start_task(&RepositoryTask { repository, work, keys: None }, environment)
+    }
+
+    fn start_task(task: &RepositoryTask, environment: &[(&str, PathBuf)]) -> Self {
         let program = env!("CARGO_BIN_EXE_skein-volumes");
         let (input, output) = (Stdio::piped(), Stdio::piped());
         let mut child = Command::new(program)
@@ -60,7 +65,7 @@ impl VolumesChildProcess {
             .unwrap();
         let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
         let mut process = Self { child, input, output: BufReader::new(output) };
-        process.line(&RepositoryTask { repository, work });
+        process.line(task);
         process
     }
 
@@ -96,7 +101,7 @@ impl VolumesChildProcess {
                 FromProcess::Copied => self.line(&ToProcess::End),
                 FromProcess::Done(backups) => return (Ok(backups), content),
                 FromProcess::Failed(reason) => return (Err(reason), content),
-                FromProcess::Progress(_) => unreachable!("next() skips it"),
+                other => panic!("unexpected {other:?}"),
             }
         }
     }

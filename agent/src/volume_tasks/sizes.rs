@@ -1,0 +1,120 @@
+//! Measures the disk usage of volumes, without making a listing wait for a large one.
+//!
+//! Invariant: a small volume is measured on request. A large one has a thread, whose latest result is returned.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::mpsc::{Receiver, SyncSender, sync_channel},
+    thread,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use skein_storage_protocol::paths;
+
+/// The most entries that a listing reads in one volume.
+const SMALL: usize = 2_000;
+/// A large volume is measured again after each listing, and otherwise this often.
+const REFRESH_EVERY: Duration = Duration::from_hours(1);
+/// A thread rests for this multiple of the time that it has worked.
+const REST: u32 = 20;
+/// The unit of the block count in `stat`.
+const BLOCK: u64 = 512;
+
+/// A directory and its inode, which a restore replaces.
+type Content = (PathBuf, u64);
+
+/// The latest size of each large volume, and the channel that wakes its thread.
+static LARGE: Mutex<BTreeMap<Content, (Option<u64>, SyncSender<()>)>> = Mutex::new(BTreeMap::new());
+
+/// `None` = it is unreadable, or its first measurement is under way. Blocks.
+pub(super) fn size(folder: &Path) -> Option<u64> {
+    if let Some(bytes) = measure(folder, SMALL).ok()? {
+        return Some(bytes);
+    }
+    // An open directory would keep a replicated volume from being unmounted. Its device reports the usage.
+    if paths::split(&folder.to_string_lossy()).is_some() {
+        return None;
+    }
+    let (content, mut large) = (content(folder)?, LARGE.lock());
+    if let Some((bytes, wake)) = large.get(&content) {
+        // If the channel is full, a measurement is already due.
+        let _ = wake.try_send(());
+        return *bytes;
+    }
+    let ((wake, woken), own) = (sync_channel(1), content.clone());
+    thread::Builder::new().spawn(move || follow(&own, &woken)).ok()?;
+    large.insert(content, (None, wake));
+    None
+}
+
+fn content(folder: &Path) -> Option<Content> {
+    Some((folder.to_owned(), folder.symlink_metadata().ok()?.ino()))
+}
+
+fn follow(own: &Content, woken: &Receiver<()>) {
+    while content(&own.0).as_ref() == Some(own) {
+        let began = Instant::now();
+        let Ok(bytes) = measure(&own.0, usize::MAX) else { break };
+        LARGE.lock().entry(own.clone()).and_modify(|(latest, _)| *latest = bytes);
+        thread::sleep(began.elapsed() * REST);
+        let _ = woken.recv_timeout(REFRESH_EVERY);
+    }
+    LARGE.lock().remove(own);
+}
+
+/// Counts a file with several names once. `None` = there are more entries than `most`.
+fn measure(folder: &Path, most: usize) -> io::Result<Option<u64>> {
+    if let Some(file) = Some(folder.symlink_metadata()?).filter(|found| !found.is_dir()) {
+        return Ok(Some(file.blocks() * BLOCK));
+    }
+    let (mut total, mut count, mut linked, mut pending) = (0, 0, HashSet::new(), vec![folder.to_owned()]);
+    while let Some(directory) = pending.pop() {
+        for entry in unless_deleted(fs::read_dir(directory))?.into_iter().flatten() {
+            count += 1;
+            if count > most {
+                return Ok(None);
+            }
+            let entry = entry?;
+            let Some(found) = unless_deleted(entry.metadata())? else { continue };
+            pending.extend(found.is_dir().then(|| entry.path()));
+            if found.is_dir() || found.nlink() < 2 || linked.insert((found.dev(), found.ino())) {
+                total += found.blocks() * BLOCK;
+            }
+        }
+    }
+    Ok(Some(total))
+}
+
+fn unless_deleted<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+    match found {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_volume_is_measured_in_the_background_and_links_count_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let (folder, file) = (directory.path(), directory.path().join("file"));
+        fs::write(&file, "data").unwrap();
+        let link = |number: usize| fs::hard_link(&file, folder.join(number.to_string())).unwrap();
+        (1..SMALL).for_each(link);
+        let expected = Some(file.metadata().unwrap().blocks() * BLOCK);
+        assert_eq!(size(folder), expected);
+        link(SMALL);
+        assert_eq!(size(folder), None);
+        let deadline = Instant::now() + Duration::from_mins(1);
+        while size(folder).is_none() && Instant::now() < deadline {
+            thread::yield_now();
+        }
+        assert_eq!(size(folder), expected);
+    }
+}
