@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 use serde_json::{Map, Value as Json, json};
 use skein_common::alert::{
     AlertConfig, AlertReceiverSpec, AlertRouteSpec, AlertRule, ChatFormat, EmailSecurity, EmailTarget,
-    InhibitionRule, LabelSet, ReceiverKind,
+    InhibitionRule, ReceiverKind,
 };
 use skein_master_metrics::alerting::{RuleSet, violations};
 
@@ -178,7 +178,7 @@ fn read(name: &str, text: &str, report: &mut DiagnosticReport) -> Option<AlertFi
 
 fn config(top: &Section<'_>, report: &mut DiagnosticReport) -> AlertConfig {
     AlertConfig {
-        labels: labels(top, "labels", report),
+        labels: top.labels("labels", report),
         disabled: texts(top, "disabled", report),
         rules: list(top, "rules", report, rule),
         route: top.get("route").and_then(|field| route(&field, 0, report)).unwrap_or_default(),
@@ -209,16 +209,7 @@ fn texts(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Vec
 }
 
 fn text(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> String {
-    section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
-}
-
-fn duration(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Option<Duration> {
-    section.get(key).and_then(|field| field.duration(report))
-}
-
-fn labels(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> LabelSet {
-    let pairs = section.get(key).and_then(|field| field.pairs(report)).unwrap_or_default();
-    pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()
+    section.text(key, report).unwrap_or_default()
 }
 
 fn rule(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<AlertRule> {
@@ -226,18 +217,17 @@ fn rule(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<AlertRule> {
     Some(AlertRule {
         name: text(&section, "alert", report),
         expr: text(&section, "expr", report),
-        hold: duration(&section, "for", report).unwrap_or_default(),
-        keep_firing: duration(&section, "keep_firing_for", report).unwrap_or_default(),
+        hold: section.duration("for", report).unwrap_or_default(),
+        keep_firing: section.duration("keep_firing_for", report).unwrap_or_default(),
         severity: text(&section, "severity", report),
-        labels: labels(&section, "labels", report),
-        annotations: labels(&section, "annotations", report),
+        labels: section.labels("labels", report),
+        annotations: section.labels("annotations", report),
     })
 }
 
 fn route(field: &Field<'_>, depth: usize, report: &mut DiagnosticReport) -> Option<AlertRouteSpec> {
     if depth > MAX_DEPTH {
-        field.error(report, format!("routes are nested more than {MAX_DEPTH} levels deep"));
-        return None;
+        return field.reject(report, format!("routes are nested more than {MAX_DEPTH} levels deep"));
     }
     let section = field.section(ROUTE, report)?;
     let children = section.get("routes").and_then(|field| field.items(report)).unwrap_or_default();
@@ -248,10 +238,10 @@ fn route(field: &Field<'_>, depth: usize, report: &mut DiagnosticReport) -> Opti
             .all()
             .find(|(key, _)| *key == "group_by")
             .and_then(|(_, field)| field.texts(report)),
-        group_wait: duration(&section, "group_wait", report),
-        group_interval: duration(&section, "group_interval", report),
-        repeat_interval: duration(&section, "repeat_interval", report),
-        goes_on: section.get("continue").and_then(|field| field.boolean(report)).unwrap_or(false),
+        group_wait: section.duration("group_wait", report),
+        group_interval: section.duration("group_interval", report),
+        repeat_interval: section.duration("repeat_interval", report),
+        goes_on: section.boolean("continue", report).unwrap_or(false),
         routes: children.iter().filter_map(|child| route(child, depth + 1, report)).collect(),
     })
 }
@@ -262,21 +252,20 @@ fn receiver(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<AlertRec
     let given: Vec<(&str, Field<'_>)> =
         kinds.into_iter().filter_map(|kind| Some((kind, section.get(kind)?))).collect();
     let [(kind, target)] = given.as_slice() else {
-        field.error(report, "exactly one of webhook, alertmanager, email, exec is required");
-        return None;
+        return field.reject(report, "exactly one of webhook, alertmanager, email, exec is required");
     };
     let kind = match *kind {
         "webhook" => {
             let target = target.section(WEBHOOK, report)?;
             ReceiverKind::Webhook {
                 url: text(&target, "url", report),
-                format: target.get("format").and_then(|field| field.choice(&ChatFormat::NAMES, report)),
-                headers: labels(&target, "headers", report),
+                format: target.choice("format", &ChatFormat::NAMES, report),
+                headers: target.labels("headers", report),
             }
         }
         "alertmanager" => {
             let target = target.section(ALERTMANAGER, report)?;
-            let headers = labels(&target, "headers", report);
+            let headers = target.labels("headers", report);
             ReceiverKind::Alertmanager { urls: texts(&target, "urls", report), headers }
         }
         "email" => ReceiverKind::Email(email(target, report)?),
@@ -289,22 +278,22 @@ fn receiver(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<AlertRec
     Some(AlertReceiverSpec {
         name: text(&section, "name", report),
         kind,
-        send_resolved: section.get("send_resolved").and_then(|field| field.boolean(report)).unwrap_or(true),
-        timeout: duration(&section, "timeout", report),
+        send_resolved: section.boolean("send_resolved", report).unwrap_or(true),
+        timeout: section.duration("timeout", report),
     })
 }
 
 fn email(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<EmailTarget> {
     let section = field.section(EMAIL, report)?;
-    let port = section.get("port").and_then(|field| field.integer(1, u16::MAX.into(), report));
-    let security = section.get("security").and_then(|field| field.choice(&SECURITY, report));
+    let port = section.get("port").and_then(|field| field.port(report));
+    let security = section.choice("security", &SECURITY, report);
     let to: Vec<String> = match section.get("to") {
         Some(field) => field.one_or_more().iter().filter_map(|one| one.text(report)).collect(),
         None => Vec::new(),
     };
     Some(EmailTarget {
         host: text(&section, "host", report),
-        port: port.and_then(|port| u16::try_from(port).ok()).unwrap_or(0),
+        port: port.unwrap_or(0),
         security: security.unwrap_or_default(),
         from: text(&section, "from", report),
         to,

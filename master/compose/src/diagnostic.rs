@@ -11,7 +11,9 @@ use std::{
     fmt,
 };
 
-use self::suggest::closest_word;
+use skein_common::Violations;
+
+use self::{origin::FieldOrigins, suggest::closest_word};
 use crate::budget::{self, Budget, VALUE_BYTES};
 
 /// Maximum number of misspelled names with a suggestion, because each is compared with all known names.
@@ -203,6 +205,15 @@ impl DiagnosticReport {
             }
         }
         self.append(severity, at, path, message);
+    }
+
+    /// Reports each violation at the key that has set its field.
+    pub(crate) fn add_violations(&mut self, found: Violations, origins: &FieldOrigins) {
+        for violation in found.0 {
+            if let Some(origin) = origins.find(&violation.field) {
+                self.error(origin.at, &origin.path, violation.description);
+            }
+        }
     }
 
     fn append(&mut self, severity: Severity, at: SourcePosition, path: &str, message: String) {

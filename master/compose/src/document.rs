@@ -123,8 +123,8 @@ impl Loader<'_> {
     fn text(&mut self, field: &Field<'_>, path: &Path) -> Option<String> {
         self.files += 1;
         if self.files > MAX_FILES {
-            field.error(self.report, format!("include and extends exceed the limit of {MAX_FILES} files"));
-            return None;
+            return field
+                .reject(self.report, format!("include and extends exceed the limit of {MAX_FILES} files"));
         }
         let full = paths::normalize(&self.input.folder.join(path));
         let bytes = (self.input.read_file)(&full).map_err(|error| error.to_string());
@@ -160,12 +160,10 @@ fn follow(
     report: &mut DiagnosticReport,
 ) -> Option<()> {
     if let Some(start) = chain.iter().position(|earlier| *earlier == next) {
-        field.error(report, format!("cycle: {} -> {next}", chain.split_at(start).1.join(" -> ")));
-        return None;
+        return field.reject(report, format!("cycle: {} -> {next}", chain.split_at(start).1.join(" -> ")));
     }
     if chain.len() >= MAX_CHAIN {
-        field.error(report, format!("exceeds the nesting limit of {MAX_CHAIN} levels"));
-        return None;
+        return field.reject(report, format!("exceeds the nesting limit of {MAX_CHAIN} levels"));
     }
     chain.push(next);
     Some(())

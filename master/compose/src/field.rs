@@ -42,6 +42,35 @@ impl<'a> Section<'a> {
             (entry.key.as_str(), Field { path, at: entry.key_at, node: &entry.value })
         })
     }
+
+    /// The items of a list, the single value, or nothing.
+    pub fn each(&self, key: &str) -> Vec<Field<'a>> {
+        self.get(key).map(|field| field.one_or_more()).unwrap_or_default()
+    }
+
+    pub fn text(&self, key: &str, report: &mut DiagnosticReport) -> Option<String> {
+        self.get(key)?.text(report)
+    }
+
+    pub fn boolean(&self, key: &str, report: &mut DiagnosticReport) -> Option<bool> {
+        self.get(key)?.boolean(report)
+    }
+
+    pub fn count(&self, key: &str, low: u32, report: &mut DiagnosticReport) -> Option<u32> {
+        self.get(key)?.count(low, report)
+    }
+
+    pub fn duration(&self, key: &str, report: &mut DiagnosticReport) -> Option<Duration> {
+        self.get(key)?.duration(report)
+    }
+
+    pub fn choice<T: Clone>(&self, key: &str, of: &[(&str, T)], report: &mut DiagnosticReport) -> Option<T> {
+        self.get(key)?.choice(of, report)
+    }
+
+    pub fn labels(&self, key: &str, report: &mut DiagnosticReport) -> BTreeMap<String, String> {
+        self.get(key).map(|field| field.labels(report)).unwrap_or_default()
+    }
 }
 
 impl<'a> Field<'a> {
@@ -51,6 +80,12 @@ impl<'a> Field<'a> {
 
     pub fn error(&self, report: &mut DiagnosticReport, message: impl Into<String>) {
         report.error(self.node.at, &self.path, message);
+    }
+
+    /// Reports an error, after which the field has no value.
+    pub fn reject<T>(&self, report: &mut DiagnosticReport, message: impl Into<String>) -> Option<T> {
+        self.error(report, message);
+        None
     }
 
     pub fn warn(&self, report: &mut DiagnosticReport, message: impl Into<String>) {
@@ -212,6 +247,10 @@ impl<'a> Field<'a> {
         self.integer(low.into(), u32::MAX.into(), report).and_then(|count| u32::try_from(count).ok())
     }
 
+    pub fn port(&self, report: &mut DiagnosticReport) -> Option<u16> {
+        self.integer(1, u16::MAX.into(), report)?.try_into().ok()
+    }
+
     /// Returns a signed integer.
     pub fn signed(&self, report: &mut DiagnosticReport) -> Option<i64> {
         let expected = "a whole number";
@@ -282,8 +321,7 @@ impl<'a> Field<'a> {
         if let YamlValue::Scalar(scalar) = &self.node.value
             && let Some((_, message)) = lookalikes::space(&scalar.text)
         {
-            self.error(report, format!("expected {expected}: {message}"));
-            return None;
+            return self.reject(report, format!("expected {expected}: {message}"));
         }
         let found = match &self.node.value {
             YamlValue::List(_) => "a list".to_owned(),
@@ -291,7 +329,6 @@ impl<'a> Field<'a> {
             YamlValue::Scalar(scalar) if scalar.is_null() => "nothing".to_owned(),
             YamlValue::Scalar(scalar) => format!("{:?}", scalar.text.chars().take(60).collect::<String>()),
         };
-        self.error(report, format!("expected {expected}, found {found}"));
-        None
+        self.reject(report, format!("expected {expected}, found {found}"))
     }
 }

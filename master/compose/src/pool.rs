@@ -64,22 +64,19 @@ fn pool(name: &str, field: &Field<'_>, report: &mut DiagnosticReport) -> Option<
     }
     let before = report.errors();
     let Some(max) = section.get("max") else {
-        field.error(report, "max is required: the maximum number of nodes");
-        return None;
+        return field.reject(report, "max is required: the maximum number of nodes");
     };
-    let duration =
-        |key: &str, report: &mut DiagnosticReport| section.get(key).and_then(|field| field.duration(report));
     let cost = section.get("cost").and_then(|field| cost(&field, report)).unwrap_or_default();
     let spec = PoolSpec {
         name: name.to_owned(),
         provider: provider(field, &section, &mut origins, report)?,
-        min: section.get("min").and_then(|field| field.count(0, report)).unwrap_or_default(),
+        min: section.count("min", 0, report).unwrap_or_default(),
         max: max.count(1, report)?,
         template: section
             .get("template")
             .and_then(|field| template(&field, &mut origins, report))
             .unwrap_or_default(),
-        priority: section.get("priority").and_then(|field| field.count(0, report)).unwrap_or_default(),
+        priority: section.count("priority", 0, report).unwrap_or_default(),
         cost_milli: cost.0.div_ceil(1_000),
         exact_cost: (!cost.0.is_multiple_of(1_000)).then_some(cost),
         package: section.get("package").and_then(|field| package(&field, &mut origins, report)),
@@ -88,11 +85,11 @@ fn pool(name: &str, field: &Field<'_>, report: &mut DiagnosticReport) -> Option<
             .and_then(|field| limits(&field, &mut origins, report))
             .unwrap_or_default(),
         pace: PoolPace {
-            cooldown: duration("cooldown", report),
-            quiet: duration("quiet", report),
-            provision_timeout: duration("provision_timeout", report),
-            call_timeout: duration("call_timeout", report),
-            backoff: duration("backoff", report),
+            cooldown: section.duration("cooldown", report),
+            quiet: section.duration("quiet", report),
+            provision_timeout: section.duration("provision_timeout", report),
+            call_timeout: section.duration("call_timeout", report),
+            backoff: section.duration("backoff", report),
             repair_after: section.get("repair_after").and_then(|field| duration_or_off(&field, report)),
             billing_period: section.get("billing_period").and_then(|field| duration_or_off(&field, report)),
             headroom_percent: section.get("headroom").and_then(|field| percent(&field, report)),
@@ -100,11 +97,7 @@ fn pool(name: &str, field: &Field<'_>, report: &mut DiagnosticReport) -> Option<
     };
     // If this pool already has an error, the cluster's validation would only repeat it.
     if report.errors() == before {
-        for violation in spec.violations().0 {
-            if let Some(origin) = origins.find(&violation.field) {
-                report.error(origin.at, &origin.path, violation.description);
-            }
-        }
+        report.add_violations(spec.violations(), &origins);
     }
     Some(spec)
 }
@@ -116,16 +109,14 @@ fn provider(
     report: &mut DiagnosticReport,
 ) -> Option<ProviderSpec> {
     let Some(field) = section.get("provider") else {
-        pool.error(report, "provider is required: static, hetzner, exec or external_grpc");
-        return None;
+        return pool.reject(report, "provider is required: static, hetzner, exec or external_grpc");
     };
     if let yaml::YamlValue::Scalar(_) = field.node.value {
         return field.choice(&[("static", ProviderSpec::Static)], report);
     }
     let section = field.section(keys::POOL_PROVIDER, report)?;
     let [(kind, field)] = &section.all().collect::<Vec<_>>()[..] else {
-        field.error(report, "exactly one of static, hetzner, exec and external_grpc is required");
-        return None;
+        return field.reject(report, "exactly one of static, hetzner, exec and external_grpc is required");
     };
     let mut settings = |keys| located(field, &format!("spec.provider.{kind}"), keys, origins, report);
     match *kind {
@@ -158,7 +149,7 @@ fn located<'a>(
 }
 
 fn string(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> String {
-    section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
+    section.text(key, report).unwrap_or_default()
 }
 
 fn exec(section: &Section<'_>, report: &mut DiagnosticReport) -> ExecProvider {
@@ -166,9 +157,7 @@ fn exec(section: &Section<'_>, report: &mut DiagnosticReport) -> ExecProvider {
     let command = words("command").unwrap_or_default();
     let [create, delete, list] =
         ["create", "delete", "list"].map(|key| words(key).unwrap_or_else(|| command.clone()));
-    let variables = section.get("environment").and_then(|field| field.pairs(report)).unwrap_or_default();
-    let environment =
-        variables.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect();
+    let environment = section.labels("environment", report);
     ExecProvider { create, delete, list, environment }
 }
 
@@ -214,15 +203,17 @@ fn template(
             template.labels.insert(name, value.unwrap_or_default());
         }
     }
-    for item in section.get("resources").map(|field| field.one_or_more()).unwrap_or_default() {
+    for item in section.each("resources") {
         template.generic.extend(resource(&item, report));
     }
     if let Some(field) = section.get("platform") {
         let text = field.text(report)?;
         let Some((os, arch)) = text.split_once('/').filter(|(os, arch)| !os.is_empty() && !arch.is_empty())
         else {
-            field.error(report, format!("{text:?} is not a valid platform: use a value such as linux/arm64"));
-            return None;
+            return field.reject(
+                report,
+                format!("{text:?} is not a valid platform: use a value such as linux/arm64"),
+            );
         };
         template.platform = Platform { os: os.to_owned(), arch: arch.to_owned() };
     }
@@ -270,8 +261,8 @@ fn limits(
     Some(PoolLimits {
         cpu_millis: section.get("cpus").and_then(|field| field.cpu_millis(report)),
         memory_bytes: section.get("memory").and_then(|field| field.bytes(report)),
-        added_per_hour: section.get("added_per_hour").and_then(|field| field.count(1, report)),
-        removed_per_hour: section.get("removed_per_hour").and_then(|field| field.count(1, report)),
+        added_per_hour: section.count("added_per_hour", 1, report),
+        removed_per_hour: section.count("removed_per_hour", 1, report),
     })
 }
 

@@ -24,7 +24,7 @@ mod shorthands;
 pub(crate) mod stack_service;
 pub(crate) mod volumes;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use skein_common::{
     FieldViolation, placeholder,
@@ -222,7 +222,7 @@ fn container(
             .get("healthcheck")
             .and_then(|field| healthcheck(&field, around.files.variables.is_project, report))
             .map(Box::new),
-        stop_grace: duration(section, "stop_grace_period", report).unwrap_or(DEFAULT_STOP_GRACE),
+        stop_grace: section.duration("stop_grace_period", report).unwrap_or(DEFAULT_STOP_GRACE),
         ..ContainerSpec::new("")
     };
     process::read(section, around.files.variables.is_project, &mut container, origins, report);
@@ -272,18 +272,13 @@ fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut Diagnosti
     }
 }
 
-fn duration(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Option<Duration> {
-    section.get(key)?.duration(report)
-}
-
 fn healthcheck(field: &Field<'_>, is_project: bool, report: &mut DiagnosticReport) -> Option<Healthcheck> {
     let section = field.section(keys::HEALTHCHECK, report)?;
-    let disable = section.get("disable").and_then(|field| field.boolean(report)).unwrap_or(false);
+    let disable = section.boolean("disable", report).unwrap_or(false);
     let test = match section.get("test") {
         Some(_) if disable && is_project => Some(HealthTest::Disabled),
         Some(test) if disable => {
-            test.error(report, "a disabled health check cannot have a test: remove test or disable");
-            None
+            test.reject(report, "a disabled health check cannot have a test: remove test or disable")
         }
         Some(test) => health_test(&test, report),
         None if disable => Some(HealthTest::Disabled),
@@ -291,11 +286,11 @@ fn healthcheck(field: &Field<'_>, is_project: bool, report: &mut DiagnosticRepor
     };
     let retries = section.get("retries").and_then(|field| field.integer(0, 1_000_000, report));
     Some(Healthcheck {
-        interval: duration(&section, "interval", report).unwrap_or_default(),
-        timeout: duration(&section, "timeout", report).unwrap_or_default(),
+        interval: section.duration("interval", report).unwrap_or_default(),
+        timeout: section.duration("timeout", report).unwrap_or_default(),
         retries: retries.and_then(|retries| u32::try_from(retries).ok()).unwrap_or_default(),
-        start_period: duration(&section, "start_period", report).unwrap_or_default(),
-        start_interval: duration(&section, "start_interval", report).unwrap_or_default(),
+        start_period: section.duration("start_period", report).unwrap_or_default(),
+        start_interval: section.duration("start_interval", report).unwrap_or_default(),
         test: test?,
     })
 }
@@ -321,12 +316,9 @@ fn health_test(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<Healt
                 ["/bin/sh", "-c"].map(str::to_owned).into_iter().chain(rest.to_vec()).collect(),
             ))
         }
-        _ => {
-            field.error(
-                report,
-                "expected [CMD, program, argument...], [CMD-SHELL, line], [NONE] or a single string",
-            );
-            None
-        }
+        _ => field.reject(
+            report,
+            "expected [CMD, program, argument...], [CMD-SHELL, line], [NONE] or a single string",
+        ),
     }
 }

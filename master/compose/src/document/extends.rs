@@ -58,8 +58,7 @@ impl Loader<'_> {
             let candidates = known.get(&file)?;
             let Some(base) = candidates.get(&name) else {
                 let hint = self.report.suggest(&name, candidates.keys().map(String::as_str));
-                target.error(self.report, format!("the service {name} is not defined{place}{hint}"));
-                return None;
+                return target.reject(self.report, format!("the service {name} is not defined{place}{hint}"));
             };
             self.report.budget.charge(base.weight(key_length))?;
             self.charge_service(base)?;
@@ -75,8 +74,7 @@ impl Loader<'_> {
         }
         let section = field.section(keys::EXTENDS, self.report)?;
         let Some(service) = section.get("service") else {
-            field.error(self.report, "service is required");
-            return None;
+            return field.reject(self.report, "service is required");
         };
         Some((service, section.get("file")))
     }

@@ -28,8 +28,7 @@ impl Loader<'_> {
         let files = if options.is_some() { option("path") } else { Some(item.clone()) };
         let files = files.map(|field| field.one_or_more()).unwrap_or_default();
         let Some(first) = files.first() else {
-            item.error(self.report, "path is required");
-            return None;
+            return item.reject(self.report, "path is required");
         };
         let base = match option("project_directory") {
             Some(field) => self.path(&field, outer.base)?,

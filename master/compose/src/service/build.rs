@@ -103,14 +103,13 @@ pub fn read(
             ImageBuild { context, ..ImageBuild::default() }
         }
     };
-    if let Some(platform) = text(service, "platform", &mut own) {
+    if let Some(platform) = service.text("platform", &mut own) {
         build.platforms = vec![platform];
     }
     build.is_unnamed = service
         .get("image")
         .is_none_or(|field| files.variables.is_project && field.node.as_str() == Some(""));
-    build.on_every_deployment =
-        text(service, "pull_policy", &mut own).is_some_and(|policy| policy == "build");
+    build.on_every_deployment = service.text("pull_policy", &mut own).is_some_and(|policy| policy == "build");
     for found in own.into_diagnostics() {
         if found.severity == Severity::Error {
             build.errors.push(format!("{}: {}", found.path, found.message));
@@ -118,14 +117,6 @@ pub fn read(
         report.warn(found.at.unwrap_or(field.at), &found.path, found.message);
     }
     Some(build)
-}
-
-fn text(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Option<String> {
-    section.get(key)?.text(report)
-}
-
-fn each<'a>(section: &Section<'a>, key: &str) -> Vec<Field<'a>> {
-    section.get(key).map(|field| field.one_or_more()).unwrap_or_default()
 }
 
 /// Whether a context is a URL, and not a directory.
@@ -138,30 +129,30 @@ fn location(context: &str, files: &FileContext<'_>) -> String {
 }
 
 fn long_syntax(section: &Section<'_>, files: &FileContext<'_>, report: &mut DiagnosticReport) -> ImageBuild {
-    let context = location(&text(section, "context", report).unwrap_or_default(), files);
+    let context = location(&section.text("context", report).unwrap_or_default(), files);
     let mut options = pair_options(section, files, report);
-    if let Some(file) = text(section, "dockerfile", report) {
+    if let Some(file) = section.text("dockerfile", report) {
         // Compose resolves the path against the context, but `docker build` against its working directory.
         let is_final = is_remote(&context) || file.starts_with('/');
         options.push(if is_final { format!("--file={file}") } else { format!("--file={context}/{file}") });
     }
     for (key, option) in TEXT_OPTIONS {
-        let values = each(section, key).into_iter().filter_map(|item| item.text(report));
+        let values = section.each(key).into_iter().filter_map(|item| item.text(report));
         options.extend(values.map(|value| format!("--{option}={value}")));
     }
     let limits = section.get("ulimits").map(|field| process::ulimits(&field, report)).unwrap_or_default();
     options.extend(limits.iter().map(|one| format!("--ulimit={}={}:{}", one.name, one.soft, one.hard)));
     for (key, option) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
-        if section.get(key).and_then(|field| field.boolean(report)) == Some(true) {
+        if section.boolean(key, report) == Some(true) {
             options.push(option.to_owned());
         }
     }
     ImageBuild {
         context,
         options,
-        dockerfile_inline: text(section, "dockerfile_inline", report),
-        secrets: each(section, "secrets").iter().filter_map(|item| secret(item, report)).collect(),
-        platforms: each(section, "platforms").iter().filter_map(|item| item.text(report)).collect(),
+        dockerfile_inline: section.text("dockerfile_inline", report),
+        secrets: section.each("secrets").iter().filter_map(|item| secret(item, report)).collect(),
+        platforms: section.each("platforms").iter().filter_map(|item| item.text(report)).collect(),
         ..ImageBuild::default()
     }
 }
@@ -195,9 +186,7 @@ fn pair_options(
 
 fn secret(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<(String, String)> {
     let (source, target) = match item.map().and_then(|_| item.section(keys::CONFIG_MOUNT, report)) {
-        Some(section) => {
-            (text(&section, "source", report).unwrap_or_default(), text(&section, "target", report))
-        }
+        Some(section) => (section.text("source", report).unwrap_or_default(), section.text("target", report)),
         None => (item.text(report)?, None),
     };
     let id = target.unwrap_or_else(|| source.clone());

@@ -198,7 +198,7 @@ fn declaration(
     let errors_before = report.errors();
     let section = field.section(kind.keys(), report)?;
     let keys_are_valid = report.errors() == errors_before;
-    let given = section.get("name").and_then(|field| field.text(report));
+    let given = section.text("name", report);
     let driver = section.get("template_driver").filter(|_| kind == ConfigOrSecret::Config);
     let template = driver.as_ref().is_some_and(|field| field.choice(&[("golang", ())], report).is_some());
     if let Some(external) = external(kind, key, &section, report) {
@@ -216,7 +216,7 @@ fn declaration(
         );
         driver.error(report, message);
     }
-    let mut labels = section.get("labels").map(|field| field.labels(report)).unwrap_or_default();
+    let mut labels = section.labels("labels", report);
     let name = given.unwrap_or_else(|| match kind {
         ConfigOrSecret::Config => {
             let version = version(&content, &labels);
@@ -246,7 +246,7 @@ fn external(
     let field = section.get("external")?;
     let name = match &field.node.value {
         YamlValue::Map(_) => {
-            let inner = field.free_section(report)?.get("name").and_then(|field| field.text(report));
+            let inner = field.free_section(report)?.text("name", report);
             inner.unwrap_or_else(|| key.to_owned())
         }
         _ => field.boolean(report)?.then(|| key.to_owned())?,
@@ -355,8 +355,10 @@ fn mount(
     let (word, declared) = (kind.word(), configs.of(kind));
     let Some(declared) = declared.get(source) else {
         let hint = report.suggest(source, declared.keys().map(String::as_str));
-        item.error(report, format!("the {word} {source} is not declared under the top-level {word}s{hint}"));
-        return None;
+        return item.reject(
+            report,
+            format!("the {word} {source} is not declared under the top-level {word}s{hint}"),
+        );
     };
     Some(ConfigMount {
         config: report.budget.copy(&declared.name)?.clone(),
@@ -379,19 +381,15 @@ fn long(
     let section = item.section(keys::CONFIG_MOUNT, report)?;
     let Some(source) = section.get("source") else {
         let word = kind.word();
-        item.error(report, format!("source is required: a {word} declared under the top-level {word}s"));
-        return None;
+        return item
+            .reject(report, format!("source is required: a {word} declared under the top-level {word}s"));
     };
     let mut mount = mount(kind, &source, &source.text(report)?, configs, report)?;
-    if let Some(target) = section.get("target").and_then(|field| field.text(report)) {
+    if let Some(target) = section.text("target", report) {
         mount.target = kind.path(&target);
     }
-    let number = |key: &str, report: &mut DiagnosticReport| {
-        let found = section.get(key)?.integer(0, u32::MAX.into(), report);
-        found.and_then(|number| u32::try_from(number).ok())
-    };
-    mount.uid = number("uid", report).unwrap_or_default();
-    mount.gid = number("gid", report).unwrap_or_default();
+    mount.uid = section.count("uid", 0, report).unwrap_or_default();
+    mount.gid = section.count("gid", 0, report).unwrap_or_default();
     mount.mode = section.get("mode").and_then(|field| field.mode(report));
     Some(mount)
 }

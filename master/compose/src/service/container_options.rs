@@ -135,8 +135,8 @@ pub fn process(
     files: &FileContext<'_>,
     report: &mut DiagnosticReport,
 ) -> ProcessOverrides {
-    let [user, working_dir] = ["user", "working_dir"]
-        .map(|key| section.get(key).and_then(|field| field.text(report)).unwrap_or_default());
+    let [user, working_dir] =
+        ["user", "working_dir"].map(|key| section.text(key, report).unwrap_or_default());
     let command = section
         .get("command")
         .map(|field| command_line::read(&field, files.variables.is_project, report))

@@ -86,8 +86,8 @@ fn mode(
     let replicas = section.get("replicas").and_then(|field| {
         origins.add("spec.mode", &field.path, field.node.at);
         if kind.starts_with("global") {
-            field.error(report, format!("a {kind} service has one instance on every node: remove replicas"));
-            return None;
+            return field
+                .reject(report, format!("a {kind} service has one instance on every node: remove replicas"));
         }
         let replicas = field.integer(0, u64::from(u32::MAX), report)?;
         u32::try_from(replicas).ok()
@@ -150,8 +150,7 @@ pub fn pids(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u32> {
             None
         }
         number => u32::try_from(number).ok().or_else(|| {
-            field.error(report, format!("{number} is not a valid number of processes: use 1 or more"));
-            None
+            field.reject(report, format!("{number} is not a valid number of processes: use 1 or more"))
         }),
     }
 }
@@ -178,17 +177,17 @@ fn restart(field: &Field<'_>, usual: RestartCondition, report: &mut DiagnosticRe
         ("on-failure", RestartCondition::OnFailure),
         ("none", RestartCondition::None),
     ];
-    let condition = section.get("condition").and_then(|field| field.choice(&conditions, report));
+    let condition = section.choice("condition", &conditions, report);
     let attempts =
         section.get("max_attempts").and_then(|field| field.integer(0, u64::from(u32::MAX), report));
     RestartPolicy {
         condition: condition.unwrap_or(usual),
-        delay: section.get("delay").and_then(|field| field.duration(report)),
+        delay: section.duration("delay", report),
         // As in Docker, 0 means no limit. To disable restarts, use `condition: none`.
         max_attempts: attempts
             .and_then(|attempts| u32::try_from(attempts).ok())
             .filter(|attempts| *attempts > 0),
-        window: section.get("window").and_then(|field| field.duration(report)).unwrap_or_default(),
+        window: section.duration("window", report).unwrap_or_default(),
         ..RestartPolicy::default()
     }
 }

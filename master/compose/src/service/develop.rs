@@ -70,9 +70,8 @@ fn rule(item: &Field<'_>, files: &FileContext<'_>, report: &mut DiagnosticReport
     };
     let actions = ["rebuild", "restart", "sync", "sync+restart", "sync+exec"].map(|name| (name, name));
     let action = required("action", report)?.choice(&actions, report)?;
-    let [include, ignore] = ["include", "ignore"].map(|key| {
-        section.get(key).iter().flat_map(Field::one_or_more).filter_map(|one| one.text(report)).collect()
-    });
+    let [include, ignore] = ["include", "ignore"]
+        .map(|key| section.each(key).iter().filter_map(|one| one.text(report)).collect());
     let mut rule = WatchRule {
         path: normalize(&files.resolve(&required("path", report)?.text(report)?)),
         include,
@@ -83,7 +82,7 @@ fn rule(item: &Field<'_>, files: &FileContext<'_>, report: &mut DiagnosticReport
     };
     if action.starts_with("sync") {
         rule.target = Some(Path::new("/").join(required("target", report)?.text(report)?));
-        rule.initial_sync = section.get("initial_sync").and_then(|field| field.boolean(report)) == Some(true);
+        rule.initial_sync = section.boolean("initial_sync", report) == Some(true);
     }
     if action == "sync+exec" {
         let hook = required("exec", report)?.section(keys::HOOK, report)?;

@@ -59,7 +59,7 @@ pub fn read(
     files: &FileContext<'_>,
     report: &mut DiagnosticReport,
 ) -> ContainerEnvironment {
-    let env_files = section.get("env_file").map(|field| field.one_or_more()).unwrap_or_default();
+    let env_files = section.each("env_file");
     let pairs = section.get("environment").and_then(|field| field.pairs(report)).unwrap_or_default();
     if files.variables.is_project {
         return of_project(&env_files, &pairs, files, report);
@@ -183,10 +183,7 @@ impl EnvFile {
         let (mut path, mut required, mut is_raw) = (field.clone(), true, false);
         if matches!(field.node.value, YamlValue::Map(_)) {
             let section = field.section(keys::ENV_FILE, report)?;
-            path = section.get("path").or_else(|| {
-                field.error(report, "path is required");
-                None
-            })?;
+            path = section.get("path").or_else(|| field.reject(report, "path is required"))?;
             required = section.get("required").map_or(Some(true), |field| field.boolean(report))?;
             is_raw = section.get("format").is_some_and(|field| field.node.as_str() == Some("raw"));
         }

@@ -88,8 +88,7 @@ fn device(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<HostDevice>
         _ => ("rwm", parts.as_slice()),
     };
     if !(1..=2).contains(&paths.len()) || !paths.iter().all(|path| path.starts_with('/')) {
-        item.error(report, "use /dev/SOURCE[:/dev/TARGET][:rwm], or x-skein.devices for a GPU");
-        return None;
+        return item.reject(report, "use /dev/SOURCE[:/dev/TARGET][:rwm], or x-skein.devices for a GPU");
     }
     Some(HostDevice {
         source: paths.first()?.clone(),

@@ -85,7 +85,7 @@ fn definition(
     }
     // The old syntax: external: { name: host }.
     let old = section.get("external").and_then(|field| field.map());
-    let mut flag = |key| section.get(key).and_then(|field| field.boolean(report)).unwrap_or(false);
+    let mut flag = |key| section.boolean(key, report).unwrap_or(false);
     let external = old.is_some() || flag("external");
     let internal = flag("internal") && !external;
     let name = old.and_then(|old| old.get("name")).or_else(|| section.get("name"));

@@ -272,8 +272,7 @@ fn long(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<PortSpec> {
     };
     let outside = section.get("published").map(|field| number(field, 0, report));
     let Some(target) = section.get("target") else {
-        item.error(report, "target is required: the container port");
-        return None;
+        return item.reject(report, "target is required: the container port");
     };
     let container_port = number(target, 1, report)?;
     let outside = match outside {

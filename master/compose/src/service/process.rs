@@ -81,8 +81,8 @@ fn logging(
 ) -> Option<LoggingConfig> {
     let section = field.section(keys::LOGGING, report)?;
     origins.add("spec.container.logging", &field.path, field.node.at);
-    let driver = section.get("driver").and_then(|field| field.text(report)).unwrap_or_default();
-    let options = section.get("options").map(|field| field.labels(report)).unwrap_or_default();
+    let driver = section.text("driver", report).unwrap_or_default();
+    let options = section.labels("options", report);
     Some(LoggingConfig { driver, options })
 }
 

@@ -23,12 +23,8 @@ pub fn read(
 ) -> UpdatePolicy {
     let mut policy = availability.default_policy(is_rollback);
     let Some(section) = field.section(keys::UPDATE, report) else { return policy };
-    if let Some(parallelism) = section.get("parallelism").and_then(|field| field.count(0, report)) {
-        policy.parallelism = parallelism;
-    }
-    if let Some(order) = section.get("order").and_then(|field| field.choice(&ORDERS, report)) {
-        policy.order = order;
-    }
+    policy.parallelism = section.count("parallelism", 0, report).unwrap_or(policy.parallelism);
+    policy.order = section.choice("order", &ORDERS, report).unwrap_or(policy.order);
     if let Some(field) = section.get("failure_action")
         && let Some(action) = field.choice(&ACTIONS, report)
     {
@@ -39,9 +35,9 @@ pub fn read(
         }
         policy.failure_action = if goes_in_circles { FailureAction::Pause } else { action };
     }
-    policy.delay = section.get("delay").and_then(|field| field.duration(report)).unwrap_or_default();
+    policy.delay = section.duration("delay", report).unwrap_or_default();
     // As in Docker, 0 selects the default.
-    policy.monitor = section.get("monitor").and_then(|field| field.duration(report)).unwrap_or_default();
+    policy.monitor = section.duration("monitor", report).unwrap_or_default();
     if let Some(permille) = section.get("max_failure_ratio").and_then(|field| field.permille(report)) {
         policy.max_failure_permille = permille;
     }

@@ -64,8 +64,6 @@ fn route(
     report: &mut DiagnosticReport,
 ) -> Option<Route> {
     let section = item.section(keys::ROUTE, report)?;
-    let text =
-        |key: &str, report: &mut DiagnosticReport| section.get(key).and_then(|field| field.text(report));
     let rules = rules::read(&section, configs, report);
     let tls = match section.get("tls").filter(|_| !rules.tls_passthrough) {
         Some(field) => Some(tls(&field, configs, report)?),
@@ -73,15 +71,15 @@ fn route(
     };
     let listen = if tls.is_some() || rules.tls_passthrough { HTTPS_PORT } else { HTTP_PORT };
     let port = match section.get("port") {
-        Some(field) => port(&field, report)?,
+        Some(field) => field.port(report)?,
         None if rules.redirect_to.is_some() => ANY_PORT,
         None => only_port(item, spec, report)?,
     };
     Some(Route {
-        host: text("host", report).unwrap_or_default().to_lowercase(),
-        path: text("path", report).unwrap_or_else(|| "/".to_owned()),
+        host: section.text("host", report).unwrap_or_default().to_lowercase(),
+        path: section.text("path", report).unwrap_or_else(|| "/".to_owned()),
         port,
-        listen: section.get("listen").map_or(Some(listen), |field| self::port(&field, report))?,
+        listen: section.get("listen").map_or(Some(listen), |field| field.port(report))?,
         tls,
         request_timeout: section
             .get("timeouts")
@@ -97,12 +95,7 @@ fn only_port(item: &Field<'_>, spec: &ServiceSpec, report: &mut DiagnosticReport
     if let [port] = ports.as_slice() {
         return Some(*port);
     }
-    item.error(report, "port is required: the container port");
-    None
-}
-
-fn port(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u16> {
-    field.integer(1, 65_535, report).and_then(|number| u16::try_from(number).ok())
+    item.reject(report, "port is required: the container port")
 }
 
 /// Reads `auto`, the name of a secret or config with certificate and key, or `{ certificate, key, redirect }`.
@@ -112,8 +105,8 @@ fn tls(field: &Field<'_>, configs: &ConfigsAndSecrets, report: &mut DiagnosticRe
     }
     let section = field.section(keys::ROUTE_TLS, report)?;
     let Some(certificate) = section.get("certificate") else {
-        field.error(report, "certificate is required: auto, or a secret or config declared in the file");
-        return None;
+        return field
+            .reject(report, "certificate is required: auto, or a secret or config declared in the file");
     };
     let tls = self::certificate(&certificate, configs, report)?;
     let key = match section.get("key") {
@@ -140,7 +133,7 @@ fn redirect(section: &Section<'_>, report: &mut DiagnosticReport) -> Option<Opti
     let Some(field) = section.get("redirect") else { return Some(Some(HTTP_PORT)) };
     match &field.node.value {
         YamlValue::Scalar(scalar) if scalar.text.starts_with(|first: char| first.is_ascii_digit()) => {
-            port(&field, report).map(Some)
+            field.port(report).map(Some)
         }
         _ => field.boolean(report).map(|redirects| redirects.then_some(HTTP_PORT)),
     }

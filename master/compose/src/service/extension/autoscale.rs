@@ -2,8 +2,6 @@
 //!
 //! Invariant: a missing key gets the default of the API. Numbers are read exactly, in thousandths.
 
-use std::time::Duration;
-
 use skein_common::{
     Violations,
     service::{
@@ -48,11 +46,7 @@ fn read_standalone(text: &str, report: &mut DiagnosticReport) -> Option<Autoscal
     let policy = read_with(&field, Some(MAX_ALONE), &mut origins, report)?;
     let mut found = Violations::default();
     policy.check("spec.autoscale", &mut found);
-    for violation in found.0 {
-        if let Some(origin) = origins.find(&violation.field) {
-            report.error(origin.at, &origin.path, violation.description);
-        }
-    }
+    report.add_violations(found, &origins);
     Some(policy)
 }
 
@@ -80,18 +74,15 @@ fn read_with(
         (Some(max), _) => max.count(1, report)?,
         (None, Some(max)) => max,
         (None, None) => {
-            field.error(report, "max is required: the maximum number of instances");
-            return None;
+            return field.reject(report, "max is required: the maximum number of instances");
         }
     };
     let mut policy = AutoscalePolicy::new(max);
     for (key, into) in [("min", &mut policy.min), ("activation", &mut policy.activation)] {
-        if let Some(given) = section.get(key).and_then(|field| field.count(0, report)) {
-            *into = given;
-        }
+        *into = section.count(key, 0, report).unwrap_or(*into);
     }
     let modes = AutoscaleMode::ALL.map(|mode| (mode.name(), mode));
-    policy.mode = section.get("mode").and_then(|field| field.choice(&modes, report)).unwrap_or_default();
+    policy.mode = section.choice("mode", &modes, report).unwrap_or_default();
     if let Some(field) = section.get("targets") {
         targets(&field, &mut policy, origins, report);
     }
@@ -104,12 +95,12 @@ fn read_with(
     if let Some(field) = section.get("down") {
         rules(&field, &mut policy.down, report);
     }
-    duration(&section, "cooldown", &mut policy.cooldown, report);
-    duration(&section, "warm_up", &mut policy.warm_up, report);
+    policy.cooldown = section.duration("cooldown", report).unwrap_or(policy.cooldown);
+    policy.warm_up = section.duration("warm_up", report).unwrap_or(policy.warm_up);
     if let Some(field) = section.get("burst") {
         burst(&field, &mut policy, report);
     }
-    for item in section.get("floors").map(|field| field.one_or_more()).unwrap_or_default() {
+    for item in section.each("floors") {
         policy.floors.extend(read_scheduled_floor(&item, policy.floors.len(), origins, report));
     }
     if let Some(field) = section.get("forecast") {
@@ -123,11 +114,7 @@ fn read_with(
 fn check_times(policy: &AutoscalePolicy, origins: &FieldOrigins, report: &mut DiagnosticReport) {
     let mut found = Violations::default();
     policy.check_times("spec.autoscale", &mut found);
-    for violation in found.0 {
-        if let Some(origin) = origins.find(&violation.field) {
-            report.error(origin.at, &origin.path, violation.description);
-        }
-    }
+    report.add_violations(found, origins);
 }
 
 fn targets(
@@ -151,7 +138,7 @@ fn targets(
             policy.targets.push(MetricTarget { metric, value_milli });
         }
     }
-    for item in section.get("external").map(|field| field.one_or_more()).unwrap_or_default() {
+    for item in section.each("external") {
         external(&item, policy, origins, report);
     }
     if let Some(field) = section.get("latency_p95") {
@@ -171,7 +158,7 @@ fn external(
     report: &mut DiagnosticReport,
 ) {
     let Some(section) = item.section(keys::EXTERNAL_TARGET, report) else { return };
-    let Some(name) = section.get("name").and_then(|field| field.text(report)) else {
+    let Some(name) = section.text("name", report) else {
         item.error(report, "a name is required");
         return;
     };
@@ -200,7 +187,7 @@ fn external(
         for (leaf, field) in source.all() {
             origins.add(format!("{at}.{leaf}"), &field.path, field.node.at);
         }
-        let mut text = |leaf: &str| source.get(leaf).and_then(|field| field.text(report)).unwrap_or_default();
+        let mut text = |leaf: &str| source.text(leaf, report).unwrap_or_default();
         found.push(match key {
             "prometheus" => MetricSource::Prometheus { url: text("url"), query: text("query") },
             "json" => MetricSource::Json { url: text("url"), pointer: text("pointer") },
@@ -218,7 +205,7 @@ fn external(
 /// minus that value.
 fn combination(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut DiagnosticReport) {
     let choices = [("max", false), ("weighted", true)];
-    let weighted = section.get("combine").and_then(|field| field.choice(&choices, report));
+    let weighted = section.choice("combine", &choices, report);
     let mut weight = |key: &str| {
         let milli = section.get(key).and_then(|field| milli(&field, "", report))?;
         Some(u32::try_from(milli).unwrap_or(u32::MAX))
@@ -266,11 +253,9 @@ fn read_ratio(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u16> {
 
 fn rules(field: &Field<'_>, rules: &mut ScaleRules, report: &mut DiagnosticReport) {
     let Some(section) = field.section(keys::SCALE_RULES, report) else { return };
-    duration(&section, "window", &mut rules.window, report);
+    rules.window = section.duration("window", report).unwrap_or(rules.window);
     let selects = [("max", RateSelect::Max), ("min", RateSelect::Min), ("disabled", RateSelect::Disabled)];
-    if let Some(select) = section.get("select").and_then(|field| field.choice(&selects, report)) {
-        rules.select = select;
-    }
+    rules.select = section.choice("select", &selects, report).unwrap_or(rules.select);
     let Some(field) = section.get("policies") else { return };
     rules.policies = field.one_or_more().iter().filter_map(|item| rate(item, report)).collect();
 }
@@ -282,12 +267,10 @@ fn rate(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<RatePolicy> {
         (Some(number), None) => RateAmount::Instances(number.count(1, report)?),
         (None, Some(percent)) => RateAmount::Percent(whole_percent(&percent, report)?),
         _ => {
-            item.error(report, "expected either instances or percent");
-            return None;
+            return item.reject(report, "expected either instances or percent");
         }
     };
-    let mut period = DEFAULT_RATE_PERIOD;
-    duration(&section, "period", &mut period, report);
+    let period = section.duration("period", report).unwrap_or(DEFAULT_RATE_PERIOD);
     Some(RatePolicy { amount, period })
 }
 
@@ -303,7 +286,7 @@ fn burst(field: &Field<'_>, policy: &mut AutoscalePolicy, report: &mut Diagnosti
     if let Some(percent) = section.get("threshold").and_then(|field| whole_percent(&field, report)) {
         policy.burst.threshold_percent = percent;
     }
-    duration(&section, "window", &mut policy.burst.window, report);
+    policy.burst.window = section.duration("window", report).unwrap_or(policy.burst.window);
 }
 
 fn read_scheduled_floor(
@@ -321,16 +304,15 @@ fn read_scheduled_floor(
     }
     let (Some(cron), Some(lasts), Some(min)) = (section.get("cron"), section.get("for"), section.get("min"))
     else {
-        item.error(
+        return item.reject(
             report,
             "cron, for and min are required: the start time, the duration \
             and the minimum number of instances",
         );
-        return None;
     };
     Some(ScheduledFloor {
         cron: cron.text(report)?,
-        time_zone: section.get("time_zone").and_then(|field| field.text(report)).unwrap_or_default(),
+        time_zone: section.text("time_zone", report).unwrap_or_default(),
         lasts: lasts.duration(report)?,
         min: min.count(0, report)?,
     })
@@ -341,8 +323,8 @@ fn forecast(field: &Field<'_>, policy: &mut AutoscalePolicy, report: &mut Diagno
     if let Some(quantile) = section.get("quantile").and_then(|field| field.permille(report)) {
         policy.forecast.quantile_permille = quantile;
     }
-    policy.forecast.horizon = section.get("horizon").and_then(|field| field.duration(report));
-    policy.forecast.only = section.get("only").and_then(|field| field.boolean(report)).unwrap_or_default();
+    policy.forecast.horizon = section.duration("horizon", report);
+    policy.forecast.only = section.boolean("only", report).unwrap_or_default();
 }
 
 /// `200%` or `200`.
@@ -360,16 +342,9 @@ fn milli(field: &Field<'_>, unit: &str, report: &mut DiagnosticReport) -> Option
     let (whole, fraction) = bare.split_once('.').unwrap_or((bare, ""));
     let digits = |part: &str| part.len() <= 12 && part.bytes().all(|byte| byte.is_ascii_digit());
     if whole.is_empty() || !digits(whole) || !digits(fraction) {
-        field.error(report, format!("{text:?} is not a number such as {example}"));
-        return None;
+        return field.reject(report, format!("{text:?} is not a number such as {example}"));
     }
     let thousandths: String = fraction.chars().chain("000".chars()).take(3).collect();
     let milli = whole.parse::<u64>().ok()?.checked_mul(1000)?.checked_add(thousandths.parse().ok()?)?;
     Some(milli)
-}
-
-fn duration(section: &Section<'_>, key: &str, into: &mut Duration, report: &mut DiagnosticReport) {
-    if let Some(given) = section.get(key).and_then(|field| field.duration(report)) {
-        *into = given;
-    }
 }

@@ -22,17 +22,15 @@ pub fn read(field: &Field<'_>, path: &mut ServicePath, report: &mut DiagnosticRe
         ("http", (BalanceMode::Http, ServicePath::Automatic)),
         ("kernel", (BalanceMode::Tcp, ServicePath::Kernel)),
     ];
-    if let Some(mode) = section.get("mode").and_then(|field| field.choice(&modes, report)) {
+    if let Some(mode) = section.choice("mode", &modes, report) {
         (policy.mode, *path) = mode;
     }
     algorithm(&section, &mut policy, report);
     read_proxy_settings(&section, &mut policy, report);
     shares(&section, &mut policy, report);
-    policy.affinity = section.get("affinity").and_then(|field| field.duration(report));
+    policy.affinity = section.duration("affinity", report);
     policy.prefer = prefer(&section, report);
-    if let Some(is_on) = section.get("access_log").and_then(|field| field.boolean(report)) {
-        policy.access_log = is_on;
-    }
+    policy.access_log = section.boolean("access_log", report).unwrap_or(policy.access_log);
     policy.check = section.get("check").and_then(|field| check(&field, report));
     for (key, count) in [
         ("max_connections", &mut policy.limits.connections),
@@ -40,28 +38,24 @@ pub fn read(field: &Field<'_>, path: &mut ServicePath, report: &mut DiagnosticRe
         ("max_pending", &mut policy.limits.pending),
         ("retries", &mut policy.retries),
     ] {
-        if let Some(given) = section.get(key).and_then(|field| field.count(0, report)) {
-            *count = given;
-        }
+        *count = section.count(key, 0, report).unwrap_or(*count);
     }
     policy.limits.body_bytes = section.get("max_body").and_then(|field| field.bytes(report));
     if let Some(ejection) = section.get("ejection").and_then(|field| field.section(keys::EJECTION, report)) {
-        if let Some(failures) = ejection.get("failures").and_then(|field| field.count(0, report)) {
-            policy.ejection.failures = failures;
-        }
-        duration(&ejection, "time", &mut policy.ejection.time, report);
+        policy.ejection.failures = ejection.count("failures", 0, report).unwrap_or(policy.ejection.failures);
+        policy.ejection.time = ejection.duration("time", report).unwrap_or(policy.ejection.time);
     }
-    duration(&section, "slow_start", &mut policy.slow_start, report);
+    policy.slow_start = section.duration("slow_start", report).unwrap_or(policy.slow_start);
     if let Some(timeouts) = section.get("timeouts").and_then(|field| field.section(keys::TIMEOUTS, report)) {
-        duration(&timeouts, "connect", &mut policy.timeouts.connect, report);
-        duration(&timeouts, "request", &mut policy.timeouts.request, report);
-        if let Some(idle) = timeouts.get("idle").and_then(|field| field.duration(report)) {
+        policy.timeouts.connect = timeouts.duration("connect", report).unwrap_or(policy.timeouts.connect);
+        policy.timeouts.request = timeouts.duration("request", report).unwrap_or(policy.timeouts.request);
+        if let Some(idle) = timeouts.duration("idle", report) {
             policy.timeouts.set_idle(idle);
         }
-        if let Some(drain) = timeouts.get("drain").and_then(|field| field.duration(report)) {
+        if let Some(drain) = timeouts.duration("drain", report) {
             policy.timeouts.set_drain(drain);
         }
-        policy.timeouts.hold = timeouts.get("hold").and_then(|field| field.duration(report));
+        policy.timeouts.hold = timeouts.duration("hold", report);
     }
     policy
 }
@@ -72,14 +66,12 @@ fn read_proxy_settings(section: &Section<'_>, policy: &mut BalancePolicy, report
     policy.upstream = upstream(section, report).unwrap_or_default();
     let ports = section.get("ports").and_then(|field| field.items(report)).unwrap_or_default();
     policy.ports = ports.iter().filter_map(|field| port_protocol(field, report)).collect();
-    if let Some(send) = section.get("send_proxy").and_then(|field| field.boolean(report)) {
-        policy.send_proxy = send;
-    }
-    policy.keep_client_address = section.get("keep_client_address").and_then(|field| field.boolean(report));
+    policy.send_proxy = section.boolean("send_proxy", report).unwrap_or(policy.send_proxy);
+    policy.keep_client_address = section.boolean("keep_client_address", report);
     for (key, ranges) in
         [("proxy_from", &mut policy.proxy_from), ("forwarded_from", &mut policy.forwarded_from)]
     {
-        for item in section.get(key).map(|field| field.one_or_more()).unwrap_or_default() {
+        for item in section.each(key) {
             let Some(text) = item.text(report) else { continue };
             match text.parse() {
                 Ok(range) => ranges.push(range),
@@ -97,13 +89,12 @@ fn upstream(section: &Section<'_>, report: &mut DiagnosticReport) -> Option<Upst
 fn port_protocol(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<PortProtocol> {
     let section = field.section(keys::PORT_PROTOCOL, report)?;
     let Some(port) = section.get("port") else {
-        field.error(report, "port is required: the container port");
-        return None;
+        return field.reject(report, "port is required: the container port");
     };
     let modes = [("tcp", BalanceMode::Tcp), ("http", BalanceMode::Http)];
     Some(PortProtocol {
-        port: port.integer(1, u16::MAX.into(), report)?.try_into().ok()?,
-        mode: section.get("mode").and_then(|field| field.choice(&modes, report)),
+        port: port.port(report)?,
+        mode: section.choice("mode", &modes, report),
         upstream: upstream(&section, report),
     })
 }
@@ -115,7 +106,7 @@ fn shares(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut Diagno
     for rule in &rules {
         let Some(rule) = rule.section(keys::NODE_WEIGHT, report) else { continue };
         let Some(label) = rule.get("label") else { continue };
-        let weight = rule.get("weight").and_then(|field| field.count(0, report)).unwrap_or(DEFAULT_WEIGHT);
+        let weight = rule.count("weight", 0, report).unwrap_or(DEFAULT_WEIGHT);
         let text = label.text(report).unwrap_or_default();
         match text.split_once('=') {
             Some((name, value)) => {
@@ -132,7 +123,7 @@ fn prefer(section: &Section<'_>, report: &mut DiagnosticReport) -> Option<Locali
     let name = label.as_ref().and_then(|field| field.text(report));
     let zone = LocalityPreference::SameZone { label: name.unwrap_or_else(|| DEFAULT_ZONE_LABEL.to_owned()) };
     let choices = [("local-node", LocalityPreference::LocalNode), ("same-zone", zone)];
-    let prefer = section.get("prefer").and_then(|field| field.choice(&choices, report));
+    let prefer = section.choice("prefer", &choices, report);
     if let (Some(label), None | Some(LocalityPreference::LocalNode)) = (label, &prefer) {
         label.error(report, "applies only with prefer: same-zone");
     }
@@ -148,13 +139,11 @@ fn check(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<ActiveCheck
         return Some(check);
     }
     let section = field.section(keys::ACTIVE_CHECK, report)?;
-    check.path = section.get("path").and_then(|field| field.text(report));
-    duration(&section, "interval", &mut check.interval, report);
-    duration(&section, "timeout", &mut check.timeout, report);
+    check.path = section.text("path", report);
+    check.interval = section.duration("interval", report).unwrap_or(check.interval);
+    check.timeout = section.duration("timeout", report).unwrap_or(check.timeout);
     for (key, count) in [("fall", &mut check.fall), ("rise", &mut check.rise)] {
-        if let Some(given) = section.get(key).and_then(|field| field.count(1, report)) {
-            *count = given;
-        }
+        *count = section.count(key, 1, report).unwrap_or(*count);
     }
     Some(check)
 }
@@ -171,7 +160,7 @@ fn algorithm(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut Dia
         ("adaptive", BalancingAlgorithm::Adaptive),
         ("consistent_hash", BalancingAlgorithm::ConsistentHash { by }),
     ];
-    if let Some(algorithm) = section.get("algorithm").and_then(|field| field.choice(&algorithms, report)) {
+    if let Some(algorithm) = section.choice("algorithm", &algorithms, report) {
         policy.algorithm = algorithm;
     }
 }
@@ -181,17 +170,10 @@ fn hash_by(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<HashBy> {
         return field.choice(&[("source", HashBy::Source), ("path", HashBy::Path)], report);
     }
     let section = field.section(keys::HASH_BY, report)?;
-    let header = section.get("header").and_then(|field| field.text(report)).map(HashBy::Header);
-    let by =
-        header.or_else(|| section.get("cookie").and_then(|field| field.text(report)).map(HashBy::Cookie));
+    let header = section.text("header", report).map(HashBy::Header);
+    let by = header.or_else(|| section.text("cookie", report).map(HashBy::Cookie));
     if by.is_none() {
         field.error(report, "expected source, path, { header: NAME } or { cookie: NAME }");
     }
     by
-}
-
-fn duration(section: &Section<'_>, key: &str, into: &mut std::time::Duration, report: &mut DiagnosticReport) {
-    if let Some(given) = section.get(key).and_then(|field| field.duration(report)) {
-        *into = given;
-    }
 }

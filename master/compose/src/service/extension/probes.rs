@@ -28,7 +28,7 @@ pub fn read(field: &Field<'_>, origins: &mut FieldOrigins, report: &mut Diagnost
 fn probe(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<Probe> {
     let section = field.section(keys::PROBE, report)?;
     let mut probe = Probe::new(test(field, &section, report)?);
-    let start_interval = section.get("start_interval").and_then(|field| field.duration(report));
+    let start_interval = section.duration("start_interval", report);
     for (key, duration) in [
         ("interval", &mut probe.interval),
         ("timeout", &mut probe.timeout),
@@ -51,13 +51,12 @@ fn probe(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<Probe> {
 fn test(field: &Field<'_>, section: &Section<'_>, report: &mut DiagnosticReport) -> Option<ProbeTest> {
     let mut tests = ["http", "tcp", "grpc", "exec"].iter().filter_map(|key| Some((*key, section.get(key)?)));
     let (Some((key, test)), None) = (tests.next(), tests.next()) else {
-        field.error(report, "expected exactly one of http, tcp, grpc, exec");
-        return None;
+        return field.reject(report, "expected exactly one of http, tcp, grpc, exec");
     };
     match key {
         "http" => http(&test, report),
         "grpc" => grpc(&test, report),
-        "tcp" => port(&test, report).map(|port| ProbeTest::Tcp { port }),
+        "tcp" => test.port(report).map(|port| ProbeTest::Tcp { port }),
         _ => test.words(report).map(ProbeTest::Exec),
     }
 }
@@ -67,36 +66,31 @@ fn http(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<ProbeTest> {
     let whole =
         |port| ProbeTest::Http { port, path: "/".to_owned(), headers: std::collections::BTreeMap::new() };
     if !matches!(field.node.value, YamlValue::Map(_)) {
-        return port(field, report).map(whole);
+        return field.port(report).map(whole);
     }
     let section = field.section(keys::PROBE_HTTP, report)?;
-    let path = section.get("path").and_then(|field| field.text(report));
-    let headers = section.get("headers").and_then(|field| field.pairs(report)).unwrap_or_default();
+    let path = section.text("path", report);
+    let headers = section.labels("headers", report);
     Some(ProbeTest::Http {
         port: required_port(field, &section, report)?,
         path: path.unwrap_or_else(|| "/".to_owned()),
-        headers: headers.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect(),
+        headers,
     })
 }
 
 /// A port, or `{ port, service }`.
 fn grpc(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<ProbeTest> {
     if !matches!(field.node.value, YamlValue::Map(_)) {
-        return port(field, report).map(|port| ProbeTest::Grpc { port, service: String::new() });
+        return field.port(report).map(|port| ProbeTest::Grpc { port, service: String::new() });
     }
     let section = field.section(keys::PROBE_GRPC, report)?;
-    let service = section.get("service").and_then(|field| field.text(report)).unwrap_or_default();
+    let service = section.text("service", report).unwrap_or_default();
     Some(ProbeTest::Grpc { port: required_port(field, &section, report)?, service })
 }
 
 fn required_port(field: &Field<'_>, section: &Section<'_>, report: &mut DiagnosticReport) -> Option<u16> {
     let Some(field) = section.get("port") else {
-        field.error(report, "port is required: the container port");
-        return None;
+        return field.reject(report, "port is required: the container port");
     };
-    port(&field, report)
-}
-
-fn port(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u16> {
-    field.integer(1, u16::MAX.into(), report).and_then(|port| u16::try_from(port).ok())
+    field.port(report)
 }

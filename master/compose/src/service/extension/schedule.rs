@@ -27,11 +27,7 @@ pub fn read(
     };
     let mut found = Violations::default();
     schedule.check_times(&mut found);
-    for violation in found.0 {
-        if let Some(origin) = origins.find(&violation.field) {
-            report.error(origin.at, &origin.path, violation.description);
-        }
-    }
+    report.add_violations(found, origins);
     Some(schedule)
 }
 
@@ -42,8 +38,7 @@ fn read_section(
 ) -> Option<Schedule> {
     let section = field.section(keys::SCHEDULE, report)?;
     let Some(line) = section.get("cron") else {
-        field.error(report, "cron is required: an expression such as \"30 2 * * *\", or @daily");
-        return None;
+        return field.reject(report, "cron is required: an expression such as \"30 2 * * *\", or @daily");
     };
     for key in ["cron", "time_zone", "starting_deadline", "keep_completed", "keep_failed"] {
         if let Some(field) = section.get(key) {
@@ -57,16 +52,15 @@ fn read_section(
         ("replace", ConcurrencyPolicy::Replace),
     ];
     let missed = [("run_once", MissedRuns::RunOnce), ("skip", MissedRuns::Skip)];
-    let choice = section.get("concurrency").and_then(|field| field.choice(&concurrency, report));
+    let choice = section.choice("concurrency", &concurrency, report);
     schedule.concurrency = choice.unwrap_or_default();
-    schedule.missed =
-        section.get("missed").and_then(|field| field.choice(&missed, report)).unwrap_or_default();
-    schedule.time_zone = section.get("time_zone").and_then(|field| field.text(report)).unwrap_or_default();
-    schedule.starting_deadline = section.get("starting_deadline").and_then(|field| field.duration(report));
-    schedule.suspend = section.get("suspend").and_then(|field| field.boolean(report)).unwrap_or_default();
-    let completed = section.get("keep_completed").and_then(|field| field.count(0, report));
+    schedule.missed = section.choice("missed", &missed, report).unwrap_or_default();
+    schedule.time_zone = section.text("time_zone", report).unwrap_or_default();
+    schedule.starting_deadline = section.duration("starting_deadline", report);
+    schedule.suspend = section.boolean("suspend", report).unwrap_or_default();
+    let completed = section.count("keep_completed", 0, report);
     schedule.keep_completed = completed.unwrap_or(schedule.keep_completed);
-    let failed = section.get("keep_failed").and_then(|field| field.count(0, report));
+    let failed = section.count("keep_failed", 0, report);
     schedule.keep_failed = failed.unwrap_or(schedule.keep_failed);
     Some(schedule)
 }

@@ -64,8 +64,7 @@ pub(super) fn read(
 fn rate_limit(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<RouteRateLimit> {
     let section = field.section(keys::ROUTE_RATE_LIMIT, report)?;
     let Some(requests) = section.get("requests") else {
-        field.error(report, "requests is required, as in { requests: 20, per: 1s }");
-        return None;
+        return field.reject(report, "requests is required, as in { requests: 20, per: 1s }");
     };
     let requests = requests.count(1, report)?;
     Some(RouteRateLimit {
@@ -87,23 +86,19 @@ fn auth(field: &Field<'_>, configs: &ConfigsAndSecrets, report: &mut DiagnosticR
         }
         (None, Some(forward), copy) => {
             let Some(address) = forward_address(&forward.text(report)?) else {
-                forward.error(
+                return forward.reject(
                     report,
                     "expected a service of the cluster as SERVICE:PORT/PATH, such as sso:4180/auth",
                 );
-                return None;
             };
             let copy =
                 copy.iter().flat_map(Field::one_or_more).filter_map(|item| item.text(report)).collect();
             Some(RouteAuth::Forward(ForwardAuth { copy, ..address }))
         }
-        _ => {
-            field.error(
-                report,
-                "expected either { basic: SECRET } or { forward: SERVICE:PORT/PATH, copy: [HEADER] }",
-            );
-            None
-        }
+        _ => field.reject(
+            report,
+            "expected either { basic: SECRET } or { forward: SERVICE:PORT/PATH, copy: [HEADER] }",
+        ),
     }
 }
 
