@@ -3,6 +3,7 @@
 //! Invariant: this code only watches. Exiting early (Ctrl-C, `--detach`, the timeout) changes nothing in the cluster.
 
 pub mod convergence;
+pub mod copies;
 pub mod deployment;
 pub mod leaving;
 pub mod moves;

@@ -35,6 +35,14 @@ impl ApiClient {
         call!(self, RetrySafety::Resumable, operations.retire_node(request), operation)
     }
 
+    pub async fn clone_stack(
+        &self,
+        request: v1::CloneStackRequest,
+    ) -> Result<v1::CloneStackResponse, Failure> {
+        let request = v1::CloneStackRequest { request_id: request_id(), ..request };
+        call!(self, RetrySafety::Resumable, operations.clone_stack(request))
+    }
+
     pub async fn operation(&self, id: &str) -> Result<v1::Operation, Failure> {
         let request = v1::GetOperationRequest { id: id.to_owned() };
         call!(self, RetrySafety::Read, operations.get_operation(request), operation)

@@ -1,8 +1,11 @@
-//! Follows an operation that moves data.
+//! Follows an operation that moves, saves or restores data.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use skein_output::{operation::unsuccessful, text::printable};
+use skein_output::{
+    operation::unsuccessful,
+    text::{instant, printable, rfc3339_seconds, with_reason},
+};
 use skein_proto::v1::{Operation, OperationState, OperationStep, OperationStepKind};
 
 use crate::{app::App, failure::Failure, terminal::meter::ProgressMeter};
@@ -46,11 +49,16 @@ impl<'a> StepReporter<'a> {
     }
 }
 
-/// Reports each change of a move. A copy can take hours, so there is no time limit.
-pub async fn follow(app: &App, mut operation: Operation) -> Result<(), Failure> {
+/// Like [`wait`], and fails unless every step of a move or a drain has succeeded.
+pub async fn follow(app: &App, operation: Operation) -> Result<(), Failure> {
+    unsuccessful(&wait(app, operation, "the move").await?).next().map_or(Ok(()), |step| Err(failure_of(step)))
+}
+
+/// Reports each change of a step, and returns the finished operation. Copying can take hours, so there is no time limit.
+pub async fn wait(app: &App, mut operation: Operation, what: &str) -> Result<Operation, Failure> {
     let id = operation.id.clone();
     app.on_interrupt(format!(
-        "the move continues in the background; to stop it, run skein operation cancel {id}"
+        "{what} continues in the background; to stop it, run skein operation cancel {id}"
     ));
     let mut reporter = StepReporter::new(app);
     reporter.show(&operation);
@@ -59,7 +67,8 @@ pub async fn follow(app: &App, mut operation: Operation) -> Result<(), Failure> 
         operation = app.api.operation(&id).await?;
         reporter.show(&operation);
     }
-    unsuccessful(&operation).next().map_or(Ok(()), |step| Err(failure_of(step)))
+    app.on_interrupt(String::new());
+    Ok(operation)
 }
 
 /// For a move or a drain that did not succeed.
@@ -77,8 +86,28 @@ fn is_move(step: &OperationStep) -> bool {
     step.kind() == OperationStepKind::Move
 }
 
+/// What a step of a backup, a restore or a copy does, such as `backing up shop_db.1`.
+pub fn action(step: &OperationStep) -> Option<String> {
+    let verb = match step.kind() {
+        OperationStepKind::BackUp => "backing up",
+        OperationStepKind::Restore => "restoring",
+        OperationStepKind::Stop => "stopping",
+        OperationStepKind::Start | OperationStepKind::DeployCopy => "starting",
+        OperationStepKind::CheckCopy => "checking",
+        OperationStepKind::FinishCopy => "finishing",
+        _ => return None,
+    };
+    let taken =
+        instant(step.backup_created_at.as_ref()).filter(|_| step.kind() == OperationStepKind::Restore);
+    let source = taken.map(|at| format!(" from the backup of {}", rfc3339_seconds(at)));
+    Some(format!("{verb} {}{}", step.target, source.unwrap_or_default()))
+}
+
 fn describe(step: &OperationStep) -> Option<String> {
     let OperationStep { target, node, activity, .. } = step;
+    if let Some(action) = action(step) {
+        return (step.state() == OperationState::Running).then(|| with_reason(&action, &printable(activity)));
+    }
     match step.state() {
         _ if !is_move(step) => (!activity.is_empty()).then(|| format!("waiting: {}", printable(activity))),
         OperationState::Running => Some(format!("moving {target} to {node}: {}", printable(activity))),

@@ -3,6 +3,7 @@
 //! Invariant: a file gets its final name only once it is complete, so an existing file is kept until then. See
 //! `skein-master-backup` for the format, and `skein-master restore` for restoring.
 
+mod drill;
 mod schedule;
 
 use std::{
@@ -25,7 +26,7 @@ use crate::{app::App, failure::Failure};
 /// Maximum number of violated rules to show; the first few are enough to diagnose the problem.
 const SHOWN_RULES: usize = 10;
 
-/// Enable backups of all data; save, verify and list backups of the cluster state
+/// Enable and test backups of all data; save, verify and list backups of the cluster state
 ///
 /// The state consists of services, nodes, configs, secrets, users and settings. See docs/recover/restore-cluster.md for how
 /// to restore it.
@@ -33,6 +34,7 @@ const SHOWN_RULES: usize = 10;
 pub enum BackupCommand {
     Enable(schedule::EnableArgs),
     Disable(schedule::DisableArgs),
+    Drill(drill::DrillArgs),
     Save(SaveArgs),
     Verify(VerifyArgs),
     Ls(LsArgs),
@@ -82,6 +84,7 @@ pub async fn run(app: &App, command: BackupCommand) -> Result<(), Failure> {
     match command {
         BackupCommand::Enable(args) => Box::pin(schedule::enable(app, args)).await,
         BackupCommand::Disable(_) => Box::pin(schedule::disable(app)).await,
+        BackupCommand::Drill(args) => Box::pin(drill::run(app, args)).await,
         BackupCommand::Save(args) => save(app, &args.file).await,
         BackupCommand::Verify(args) => verify(app, &args).await,
         BackupCommand::Ls(LsArgs {}) => list(app).await,

@@ -8,6 +8,7 @@ pub mod files;
 mod https;
 mod options;
 mod preparation;
+mod rehearsal;
 mod reverted;
 mod size_limit;
 pub mod transaction;
@@ -22,8 +23,9 @@ use skein_proto::v1::{self, Deployment, Service};
 
 use self::reverted::report_reverted_changes;
 pub use self::{
-    options::DeploymentOptions,
+    options::{DeploymentOptions, RehearsalArgs},
     preparation::{PreparationOptions, Prepared, prepare, used_ports},
+    rehearsal::rehearse,
 };
 use crate::{
     app::App, command::monitoring::explain::availability, completion, compose_files, failure::Failure,
@@ -87,6 +89,7 @@ pub async fn deploy(
     let images =
         async |stack: &mut Stack, known: &[Service]| prepare_images(app, stack, known, options).await;
     let known = Box::pin(prepare(app, &mut stack, preparation, images)).await?.known;
+    Box::pin(rehearse(app, &stack, options, None)).await?;
     let Some(started) = Box::pin(start(app, &stack, &known, options, None)).await? else { return Ok(()) };
     wait(app, &stack, &started, options).await?;
     if !options.wait.detach {

@@ -1,5 +1,6 @@
 //! `skein stack`: manages the services of a Compose file as a group, identified by a shared label.
 
+mod clone;
 pub(super) mod history;
 mod import;
 mod removal;
@@ -36,6 +37,7 @@ pub enum StackCommand {
     Diff(history::DiffArgs),
     Export(history::ExportArgs),
     Rollback(history::RollbackArgs),
+    Clone(clone::CloneArgs),
     Logs(StackLogsArgs),
     Ls(LsArgs),
     /// List the instances of a stack
@@ -153,6 +155,7 @@ pub async fn run(app: &App, command: StackCommand) -> Result<(), Failure> {
         StackCommand::Diff(args) => history::diff(app, &args).await,
         StackCommand::Export(args) => history::export(app, &args).await,
         StackCommand::Rollback(args) => history::rollback(app, args.name, args.options, args.dry_run).await,
+        StackCommand::Clone(args) => Box::pin(clone::run(app, args)).await,
         StackCommand::Logs(args) => {
             let (source, options) = (Source::Stack(args.name.clone()), args.options);
             match services(app, &args.name).await {

@@ -27,6 +27,7 @@ use crate::{
 Examples:
   skein backup enable
   skein backup enable --schedule '0 3 * * *'
+  skein backup enable --drill @weekly
   skein backup enable --location s3://backups/shop --s3-endpoint https://s3.example.com")]
 pub struct EnableArgs {
     /// cluster, s3://BUCKET/PREFIX, or a directory that all nodes share [default: the current location, or cluster]
@@ -41,6 +42,9 @@ pub struct EnableArgs {
     /// Cron expression in UTC [default: the current schedule, or @hourly]
     #[arg(long, value_name = "CRON", value_parser = NonEmptyStringValueParser::new())]
     schedule: Option<String>,
+    /// Run a restore drill of each stack with backups: a cron expression in UTC, or off [default: the current one, or off]
+    #[arg(long, value_name = "CRON", value_parser = NonEmptyStringValueParser::new())]
+    drill: Option<String>,
     /// Do not wait for the first backups
     #[arg(short, long)]
     detach: bool,
@@ -58,6 +62,7 @@ pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
         let old = old.enabled();
         VolumeBackupConfig {
             schedule: args.schedule.or(old.schedule),
+            drill: args.drill.or(old.drill),
             location: args.location.or(old.location),
             s3_endpoint: args.s3_endpoint.or(old.s3_endpoint),
             s3_region: args.s3_region.or(old.s3_region),
@@ -74,13 +79,17 @@ pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
     {
         // The masters keep a schedule that an update omits.
         let schedule = before.schedule.or_else(|| Some(VolumeBackupConfig::DEFAULT_SCHEDULE.to_owned()));
-        let before = VolumeBackupConfig { schedule, ..before };
+        let drill = before.drill.or_else(|| after.drill.as_ref().map(|_| VolumeBackupConfig::OFF.to_owned()));
+        let before = VolumeBackupConfig { schedule, drill, ..before };
         configure(app, |_| before).await?;
         return Err(Failure::Failed(format!(
             "cannot use {location}, so the settings stay as they were: {failure}"
         )));
     }
     app.report(&(printable(&format!("backups enabled: {schedule}, stored in {location}")) + "\n"))?;
+    if let Some(drill) = after.drill.as_ref().filter(|drill| *drill != VolumeBackupConfig::OFF) {
+        app.report(&format!("restore drills enabled: {}\n", printable(drill)))?;
+    }
     if let Some(previous) = before.location.filter(|previous| previous != location) {
         app.terminal.note(&printable(&format!("Restores no longer see the earlier backups in {previous}.")));
     }
@@ -88,7 +97,7 @@ pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
 }
 
 async fn take_first_backups(app: &App) -> Result<(), Failure> {
-    let v1::ListVolumesResponse { volumes, host_paths, unreached } = app.api.volumes().await?;
+    let v1::ListVolumesResponse { volumes, host_paths, unreached, .. } = app.api.volumes().await?;
     let replicas: BTreeSet<_> =
         volumes.into_iter().chain(host_paths).flat_map(|one| one.scheduled_replicas).collect();
     each(app, &Vec::from_iter(replicas), |name| async move { back_up(app, &name, false).await }).await?;

@@ -84,6 +84,7 @@ Keys (skein cluster config shows their current values):
   entry_point.private                    publish the nodes' private addresses
   volume_backups.location                cluster, a shared directory, or s3://BUCKET/PREFIX
   volume_backups.schedule                when all data is backed up, or off
+  volume_backups.drill                   when each stack has a restore drill, or off
   volume_backups.max_pause_seconds       longest freeze of a service for such a backup
   volume_backups.password_secret         secret containing the backup password
   volume_backups.s3_endpoint             S3 endpoint URL

@@ -27,6 +27,8 @@ pub struct DeploymentOptions {
     /// If a service fails, the masters return the stack to the last deployment that succeeded
     #[arg(long)]
     pub rollback_on_failure: bool,
+    #[command(flatten)]
+    pub rehearsal: RehearsalArgs,
     /// Show what would change without applying it
     #[arg(long)]
     pub dry_run: bool,
@@ -52,6 +54,16 @@ pub struct DeploymentOptions {
     /// Fail if a host with `tls: auto` gets no certificate.
     #[arg(skip)]
     pub requires_certificates: bool,
+}
+
+#[derive(Debug, Default, Clone, Copy, clap::Args)]
+pub struct RehearsalArgs {
+    /// First deploy to a sealed copy with the current data, and release only if that succeeds
+    #[arg(long)]
+    pub rehearse: bool,
+    /// If the rehearsal fails, keep the copy for a day
+    #[arg(long, requires = "rehearse")]
+    pub keep_failed: bool,
 }
 
 impl DeploymentOptions {

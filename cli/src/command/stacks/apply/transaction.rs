@@ -66,7 +66,7 @@ fn version<'a>(
     Some((&service.id, service.spec.as_ref(), service.stopped))
 }
 
-fn request_for(stack: &Stack, options: v1::DeployStackRequest) -> v1::DeployStackRequest {
+pub(super) fn request_for(stack: &Stack, options: v1::DeployStackRequest) -> v1::DeployStackRequest {
     let wire = |files: &[StackFile]| files.iter().map(|file| (&file.spec).into()).collect();
     v1::DeployStackRequest {
         stack: stack.name.clone(),

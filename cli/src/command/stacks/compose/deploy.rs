@@ -333,6 +333,7 @@ pub async fn submit(
         restart_dependents: starts && !args.is_for_run,
         restart_dependencies: stack.restart_dependencies().map(wire).collect(),
     };
+    Box::pin(apply::rehearse(app, stack, options, Some(renewal.clone()))).await?;
     Box::pin(mode_changes::make_way(app, stack, &mut known, options, &renewal)).await?;
     if stack.services.is_empty() && !options.prune {
         return Ok(None);

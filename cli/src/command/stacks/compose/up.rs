@@ -25,7 +25,9 @@ use super::{
 use crate::{
     app::App,
     command::{
-        monitoring::explain::availability, stacks::apply::DeploymentOptions, workloads::service::parse_scale,
+        monitoring::explain::availability,
+        stacks::apply::{DeploymentOptions, RehearsalArgs},
+        workloads::service::parse_scale,
     },
     failure::Failure,
     progress::{self, WaitArgs},
@@ -45,7 +47,9 @@ const WATCH_WAIT_SECONDS: u32 = 30;
 Examples:
   skein compose up -d
   skein compose up -d --build web
+  skein compose up -d --build --rehearse
   skein compose up --exit-code-from tests")]
+#[command(mut_arg("rehearse", |arg| arg.conflicts_with_all(["move_home", "no_recreate", "no_start", "watch"])))]
 #[expect(clippy::struct_excessive_bools, reason = "the flags of docker compose up")]
 pub struct UpArgs {
     #[command(flatten)]
@@ -65,6 +69,8 @@ pub struct UpArgs {
     /// If a service fails, the masters return the project to the last deployment that succeeded
     #[arg(long, conflicts_with = "no_recreate")]
     rollback_on_failure: bool,
+    #[command(flatten)]
+    rehearsal: RehearsalArgs,
     #[command(flatten)]
     timeout: StopTimeout,
     #[command(flatten)]
@@ -179,6 +185,7 @@ impl UpArgs {
         };
         DeploymentOptions {
             rollback_on_failure: self.rollback_on_failure,
+            rehearsal: self.rehearsal,
             stop_timeout: self.timeout.duration(),
             requires_certificates: self.wait,
             wait_monitor: (!self.wait && !self.rollback_on_failure).then_some(Duration::ZERO),
@@ -281,7 +288,8 @@ async fn start(
     dry_run: bool,
 ) -> Result<Option<Deployment>, Failure> {
     let known = Box::pin(deploy::prepare(app, stack, &args.deploy, dry_run)).await?;
-    orphans::settle(app, project, stack, &known, args.deploy.remove_orphans, dry_run).await?;
+    let (removes, rehearses) = (args.deploy.remove_orphans, args.rehearsal.rehearse);
+    orphans::settle(app, project, stack, &known, removes, dry_run || rehearses).await?;
     Box::pin(connectivity::warn(app, stack, &known)).await;
     let starts = !args.no_start;
     if args.attached.aborts() {
@@ -306,7 +314,11 @@ async fn start(
         Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await?
     };
     let options = DeploymentOptions { dry_run, stopped, ..args.options(app) };
-    Box::pin(deploy::submit(app, stack, known, &args.deploy, &options, starts)).await
+    let started = Box::pin(deploy::submit(app, stack, known.clone(), &args.deploy, &options, starts)).await?;
+    if removes && rehearses {
+        orphans::settle(app, project, stack, &known, removes, dry_run).await?;
+    }
+    Ok(started)
 }
 
 /// Lets the containers that are about to start exit permanently, as they would without a `restart` key in Docker.

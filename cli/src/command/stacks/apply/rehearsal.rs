@@ -1,0 +1,52 @@
+//! `--rehearse`: tries a deployment on a sealed copy of its stack.
+//!
+//! Invariant: the copy gets the request of the release, and nothing in the stack changes before it has succeeded there.
+
+use skein_compose::Stack;
+use skein_proto::v1::{CloneStackRequest, DeployStackRequest, RenewalOptions};
+
+use super::{options::DeploymentOptions, size_limit, transaction};
+use crate::{app::App, failure::Failure, progress::copies};
+
+/// Does nothing without `--rehearse`. `stack` has its images and files.
+pub async fn rehearse(
+    app: &App,
+    stack: &Stack,
+    options: &DeploymentOptions,
+    renewal: Option<RenewalOptions>,
+) -> Result<(), Failure> {
+    if !options.rehearsal.rehearse {
+        return Ok(());
+    }
+    let mut release = transaction::request_for(stack, options.request(renewal.clone()));
+    let overflow = size_limit::fit(stack, &mut release)?;
+    // Those would have to be stored ahead, which changes the stack's secrets.
+    if let Some(file) = overflow.configs.iter().chain(&overflow.secrets).next() {
+        return Err(Failure::Failed(format!(
+            "cannot rehearse {}, because {} does not fit into one deployment\nnext: create it separately, and declare \
+             it as external",
+            stack.name, file.spec.name
+        )));
+    }
+    // This reports mistakes with their lines. A change of mode is rejected as busy until the release stops the service.
+    let trial = DeployStackRequest { validate_only: true, ..options.request(renewal) };
+    match Box::pin(transaction::send(app, stack, trial)).await {
+        Err(Failure::Refused(why)) if why.is_busy => {}
+        result => drop(result?),
+    }
+    let request = CloneStackRequest {
+        stack: stack.name.clone(),
+        release: Some(DeployStackRequest { plan_etag: String::new(), ..release }),
+        keep_failed: options.rehearsal.keep_failed,
+        validate_only: options.dry_run,
+        ..Default::default()
+    };
+    let result = Box::pin(copies::run(app, request, "the rehearsal")).await;
+    if result
+        .inspect_err(|_| app.terminal.note(&format!("nothing was released to {}", stack.name)))?
+        .is_some()
+    {
+        app.terminal.note(&format!("the rehearsal succeeded; releasing {}", stack.name));
+    }
+    Ok(())
+}
