@@ -5,6 +5,7 @@
 pub mod check;
 mod client_addresses;
 mod data;
+pub mod drills;
 mod entry_point;
 mod names;
 mod users;
@@ -116,6 +117,7 @@ fn cluster(facts: &ClusterFacts, now: Timestamp) -> Vec<CheckResult> {
         results.extend(volumes::split_warnings(&listed.volumes));
         results.extend(volumes::backup_summary(listed, now));
         results.extend(volumes::backup_warnings(listed, now));
+        results.extend(listed.drills.iter().map(|one| drills::describe(one, now)));
     } else {
         results.push(Skipped.of("volumes", "the volumes could not be listed", "skein volume ls"));
     }

@@ -87,7 +87,8 @@ impl Controller for Alerts {
         }
         let steps = if self.has_evaluated { None } else { self.evaluate_rules(alerts, inputs) };
         self.has_evaluated = steps.is_some();
-        if let Some(steps) = steps {
+        if let Some(mut steps) = steps {
+            alerting::add_drill_logs(state, &mut steps);
             // Annotations may be long, and a large outage fires thousands of alerts together.
             let batches = by_size(steps, BATCH_BYTES, weight).into_iter();
             output.commands.extend(

@@ -7,6 +7,7 @@
 //! for their delivery.
 
 mod default_rules;
+mod drill_logs;
 mod evaluation;
 mod inventory;
 mod notifications;
@@ -20,6 +21,7 @@ use std::collections::BTreeMap;
 
 pub use self::{
     default_rules::default_rules,
+    drill_logs::add_drill_logs,
     evaluation::{EvaluationResult, RecordingSince, RuleProblem, evaluate_rules},
     notifications::{
         ALERTMANAGER_FORGETS, ALERTMANAGER_REPEAT, DueNotification, NotificationAlert, due_notifications,

@@ -14,7 +14,7 @@ use skein_master_state::{
     ClusterState,
     state::Service,
     status::{ServiceStatus, last_oom_kill},
-    storage::mirrors::protocol::Progress,
+    storage::{copies::DrillOutcome, mirrors::protocol::Progress},
 };
 
 use super::{ClusterFacts, QUANTILES, SampleCollector, cores, float, seconds_since, service_labels};
@@ -28,6 +28,7 @@ pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
         samples.put_bool("skein_volume_verification_failed", &none, !task.problem.is_empty());
         samples.count("skein_volume_verification_timestamp_seconds", &none, task.deadline.unix_ms() / 1_000);
     }
+    write_drills(samples, facts.state);
     for service in facts.state.services().filter(|service| !service.deleting) {
         let labels = service_labels(facts.state, service.id);
         let status = ServiceStatus::of(facts.state, service);
@@ -49,6 +50,23 @@ pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
             let is_broken = last.is_some_and(|last| last.broken) && !service.is_stopped();
             samples.put_bool("skein_autoscale_metric_broken", &labels, is_broken);
         }
+    }
+}
+
+fn write_drills(samples: &mut SampleCollector, state: &ClusterState) {
+    for (stack, drills) in state.volume_tasks().drills() {
+        let Some(last) = drills.last.as_ref().filter(|_| state.services_of_stack(stack).next().is_some())
+        else {
+            continue;
+        };
+        let labels = MetricLabels::from([("stack", stack.as_str())]);
+        samples.put_bool("skein_stack_drill_failed", &labels, last.outcome == DrillOutcome::Failed);
+        samples.known(
+            "skein_stack_drill_restore_seconds",
+            &labels,
+            last.restore_time.map(|time| time.as_secs()),
+        );
+        samples.count("skein_stack_drill_timestamp_seconds", &labels, last.at.unix_ms() / 1_000);
     }
 }
 

@@ -5,6 +5,7 @@ use std::{fmt::Write as _, time::Duration};
 use clap_complete::ArgValueCompleter;
 use skein_common::service::{ServiceSpec, UpdateOrder};
 use skein_compose::Stack;
+use skein_master_diagnosis::drills;
 use skein_output::{
     OutputFormat, json, pretty,
     text::{self, printable},
@@ -25,7 +26,8 @@ const FOLLOW_NODES: &str = "let it follow the nodes with skein cluster entry-poi
 ///
 /// For each node, this lists which services keep serving, which restart elsewhere, which wait, and how many writes
 /// would be lost. The masters run their scheduler on a copy of the cluster state, so nothing is changed. Delays start
-/// when the node is marked as down. Machines that a pool would add are not considered.
+/// when the node is marked as down. Machines that a pool would add are not considered. The last restore drill
+/// shows how long a restore takes.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  skein explain availability shop\n  skein explain availability shop --node n1 -o json"
@@ -85,6 +87,8 @@ fn report(explained: &ExplainAvailabilityResponse) -> String {
         let omitted = text::count(explained.omitted_nodes as usize, "more node");
         sections.push(format!("{omitted} not shown; select one with --node\n"));
     }
+    let drills = explained.drills.iter().map(|one| drills::describe(one, text::now()));
+    sections.extend(drills.map(|one| format!("Restore from backups:\n  {}\n", one.message)));
     sections.extend((!explained.has_entry_point).then(|| format!("Note that {ENTRY_POINT}.\n")));
     sections.join("\n")
 }

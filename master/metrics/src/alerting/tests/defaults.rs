@@ -78,6 +78,7 @@ const FAULTS: &[Fault] = &[
     ("VolumeBackupPauseLong", |w| w.force(r#"skein_service_backup_pause_ratio{service="web"}"#, 0.7)),
     ("VolumeBackupNotRestorable", |w| w.force("skein_volume_verification_failed", 1.0)),
     ("VolumeRestoreFailed", |w| w.force(r#"skein_service_restore_failed{service="web"}"#, 1.0)),
+    ("RestoreDrillFailed", |w| w.force(r#"skein_stack_drill_failed{stack="shop"}"#, 1.0)),
     ("CertificateExpiring", |w| w.force(r#"skein_certificate_expiry_timestamp_seconds{service="web"}"#, 1.7e9)),
     ("CertificateOverdue", |w| w.force(r#"skein_acme_certificate_overdue{host="shop.example"}"#, 1.0)),
     ("EntryPointProviderFailing", |w| w.force("skein_entry_point_provider_failing", 1.0)),
