@@ -38,8 +38,9 @@ impl LeaderVolumes {
             ..Default::default()
         });
         let task = Task::CheckSpace(v1::CheckRestoreSpace { restore, reserved_bytes });
-        let check = Box::pin(self.call_with_paths(&state, node, task, paths, &|_| {}));
-        let Ok(Ok(done)) = timeout(CHECK_TIMEOUT, check).await else { return Ok(()) };
+        let checked =
+            timeout(CHECK_TIMEOUT, Box::pin(self.call_with_paths(&state, node, task, paths, &|_| {}))).await;
+        let Ok(Ok(done)) = checked else { return Ok(()) };
         done.backups.into_iter().flat_map(|backup| backup.warnings).next().map_or(Ok(()), |shortage| {
             Err(VolumeError::Rejected(format!(
                 "the backup does not fit on {}: {shortage}",
