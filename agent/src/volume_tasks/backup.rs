@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use skein_common::cluster::VolumeBackupConfig;
 use skein_project_files::has_written_files;
 use skein_proto::{
@@ -22,14 +23,18 @@ use skein_volumes_protocol::{
     Backup, BackupOptions, Replica, RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory,
     pause_exceeded,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     VolumeTaskContext,
     container_command::ConsistencyCommand,
     directories::blocking,
-    home_volumes, pause,
+    home_volumes,
+    moves::LeaderLink,
+    pause,
+    point::PhaseReporter,
     process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
+    queue::TaskPermit,
     replicated_volumes, result_with_backups, staging, survey,
     volumes::list_all,
 };
@@ -39,8 +44,11 @@ pub(super) async fn back_up(
     node: &VolumeTaskContext,
     repository: RepositoryConfig,
     task: v1::BackUpVolumes,
+    permit: TaskPermit,
+    leader: &mut LeaderLink<'_>,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, String> {
+    let mut phases = PhaseReporter::new(leader, &task);
     let v1::BackUpVolumes { instance_id, service, slot, consistency, stack, excludes, origins, .. } = task;
     let name = if slot == 0 { format!("{service}.{}", node.name) } else { format!("{service}.{slot}") };
     let replica =
@@ -76,6 +84,8 @@ pub(super) async fn back_up(
     }
     let work = RepositoryOperation::BackUp { replica, volumes, options };
     let (mut input, mut output) = process::open(&node.program, repository, work, progress).await?;
+    let _permit = (!phases.shares_pause).then_some(permit);
+    phases.staged().await;
     let container = node.container(&instance_id).await;
     let container = container.as_deref();
     match consistency {
@@ -83,14 +93,16 @@ pub(super) async fn back_up(
         Some(Consistency::Dump(program)) => {
             let program = ConsistencyCommand::start(node, container, program, false).await?;
             input.start().await;
-            return save_output(program, input, output, progress).await.map(result_with_backups);
+            return save_output(program, input, output, phases, progress).await.map(result_with_backups);
         }
         Some(Consistency::Pause(v1::PauseContainer {})) => {
             let container = container.ok_or("the instance has no container to pause")?;
             while_paused(node, container, &saved, copy(&mut input, &mut output, progress)).await?;
         }
         Some(Consistency::Stage(_)) => {
-            let paused = while_staged(node, &saved, limit, copy(&mut input, &mut output, progress)).await?;
+            let paused =
+                while_staged(node, &saved, limit, &mut phases, copy(&mut input, &mut output, progress))
+                    .await?;
             tracing::info!(replica = name, paused_ms = paused.as_millis(), "staged volumes for a backup");
             pause = Some(duration_to_wire(paused));
         }
@@ -102,8 +114,7 @@ pub(super) async fn back_up(
     // A volume may have been replaced in the meantime.
     check_homes(node, &saved)?;
     check_origins(node, &name, &origins).await?;
-    // If this fails, the process has exited, and its output contains the reason.
-    let _ = input.end().await;
+    phases.captured(&mut input).await;
     let mut result = result_with_backups(output.finish(progress).await?);
     result.backups.iter_mut().for_each(|backup| backup.pause = pause);
     Ok(v1::VolumeTaskResult { unwritten_directories, ..result })
@@ -146,10 +157,14 @@ async fn while_staged(
     node: &VolumeTaskContext,
     volumes: &[String],
     limit: Duration,
+    phases: &mut PhaseReporter<'_, '_>,
     refresh: impl Future<Output = Result<(), String>>,
 ) -> Result<Duration, String> {
     let writers = without_paused(node, writers(node, volumes).await?).await?;
-    let files = (node.program.as_path(), node.data_dir.as_deref());
+    let files = (node.program.as_path(), node.data_dir.as_deref(), &*node.frozen);
+    // The wait for the other nodes must not make this backup fail, or count as data that has outgrown the pause.
+    let deadline = Instant::now() + limit / 2;
+    let refresh = async { tokio::try_join!(refresh, phases.frozen(deadline).map(Ok)).map(drop) };
     let Some(paused) = staging::while_frozen(&*node.runtime, files, &writers, limit, refresh).await? else {
         node.overruns.record(volumes, limit);
         return Err(pause_exceeded(limit, ""));
@@ -266,6 +281,7 @@ async fn save_output(
     mut program: ConsistencyCommand,
     mut input: VolumeProcessInput,
     mut output: VolumeProcessOutput,
+    phases: PhaseReporter<'_, '_>,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     let feed = async {
@@ -282,7 +298,7 @@ async fn save_output(
         if is_empty {
             return Err("the `dump` command wrote nothing to its standard output".to_owned());
         }
-        let _ = input.end().await;
+        phases.captured(&mut input).await;
         Ok(())
     };
     let ((), backups) = tokio::try_join!(feed, output.finish(progress))?;

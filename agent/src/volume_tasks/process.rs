@@ -155,6 +155,11 @@ impl VolumeProcessInput {
         self.0.flush().await
     }
 
+    /// May precede [`Self::end`].
+    pub(super) async fn point(&mut self, point: String) {
+        let _ = self.line(&ToProcess::Point(point)).await;
+    }
+
     /// Confirms that the backup may be saved.
     pub(super) async fn end(&mut self) -> io::Result<()> {
         self.line(&ToProcess::End).await

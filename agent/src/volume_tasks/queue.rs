@@ -12,7 +12,8 @@ const TRANSFERS: usize = 2;
 
 pub(super) struct TaskQueues {
     transfers: Arc<Semaphore>,
-    /// One at a time, because each may use half of the free disk space, and another would prolong its pause.
+    /// One at a time, because each may use half of the free disk space, and another would prolong its pause. Those that
+    /// share a pause hold it only for their first copy.
     staged: Arc<Semaphore>,
     /// One at a time, because they share a journal.
     restores: Arc<Semaphore>,

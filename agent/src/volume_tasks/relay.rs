@@ -41,8 +41,12 @@ impl FileRelay {
         })
     }
 
-    /// Returns when the leader closes the stream.
-    pub(super) async fn run(&self, responses: &mut Streaming<v1::ServeVolumeTaskResponse>) -> Option<()> {
+    /// Returns when the leader closes the stream. The messages that are not about files go to `others`.
+    pub(super) async fn run(
+        &self,
+        responses: &mut Streaming<v1::ServeVolumeTaskResponse>,
+        others: &mpsc::Sender<v1::ServeVolumeTaskResponse>,
+    ) -> Option<()> {
         let (mut connections, mut ids) = (FuturesUnordered::new(), 0..);
         loop {
             tokio::select! {
@@ -52,8 +56,11 @@ impl FileRelay {
                 // The process reports a broken connection.
                 Some(_) = connections.next() => {}
                 message = responses.message() => {
-                    let response = message.ok()??.file?;
-                    let _ = self.waiting.lock().remove(&response.id)?.send(response);
+                    let mut message = message.ok()??;
+                    match message.file.take() {
+                        Some(response) => _ = self.waiting.lock().remove(&response.id)?.send(response),
+                        None => others.try_send(message).ok()?,
+                    }
                 }
             }
         }

@@ -4,10 +4,11 @@
 //! dies, a second process thaws them. If systemd kills both, it runs [`thaw_abandoned`].
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     error::Error,
     fs,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,7 +16,10 @@ use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use skein_os::durable_file;
 use skein_volumes_protocol::{RepositoryOperation, STAGING_REMEDY, VolumeDirectory};
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, timeout_at},
+};
 
 use super::{VolumeTaskContext, directories::blocking, process};
 use crate::{
@@ -23,7 +27,7 @@ use crate::{
     runtime::{ContainerRuntime, docker},
 };
 
-/// The containers that may be frozen, one id per line. Only one staged backup runs at a time.
+/// The containers that may be frozen, one id per line.
 const FILE: &str = "frozen-containers";
 /// The second process waits this much longer than the agent.
 const GUARD_DELAY: Duration = Duration::from_millis(500);
@@ -40,7 +44,7 @@ pub(super) fn directories(node: &VolumeTaskContext, volumes: &[VolumeDirectory])
 /// Runs `refresh` while the writers are frozen, and returns how long they were; `None` = the limit was too short.
 pub(super) async fn while_frozen(
     runtime: &dyn ContainerRuntime,
-    (program, data_dir): (&Path, Option<&Path>),
+    (program, data_dir, frozen): (&Path, Option<&Path>, &FrozenWriters),
     writers: &BTreeSet<String>,
     limit: Duration,
     refresh: impl Future<Output = Result<(), String>>,
@@ -48,9 +52,11 @@ pub(super) async fn while_frozen(
     if writers.is_empty() {
         return refresh.await.map(|()| Some(Duration::ZERO));
     }
-    let mut guard = ThawOnDrop { runtime, data_dir, writers, process: None };
+    let freezes = Vec::from_iter(writers.iter().map(|writer| (writer, frozen.claim(writer))));
+    let mut guard = ThawOnDrop { runtime, data_dir, writers, frozen, process: None };
     if let Some(directory) = data_dir.map(Path::to_owned) {
-        let list = Vec::from_iter(writers.iter().cloned()).join("\n");
+        let _writing = frozen.writing.lock().await;
+        let list = Vec::from_iter(frozen.claims.lock().keys().cloned()).join("\n");
         let saved = blocking(move || durable_file::replace(&directory, FILE, list.as_bytes())).await;
         saved.map_err(|error| format!("failed to write to the agent's data directory: {error}"))?;
     }
@@ -62,8 +68,8 @@ pub(super) async fn while_frozen(
         guard.process = Some((output, input));
     }
     let pause = timeout_at(began + limit, async {
-        let frozen = try_join_all(writers.iter().map(|writer| runtime.freeze(writer))).await;
-        frozen.map_err(|error| {
+        let freezing = freezes.iter().map(|(writer, once)| once.get_or_try_init(|| runtime.freeze(writer)));
+        try_join_all(freezing).await.map_err(|error| {
             format!("failed to pause a container: {error}; if that recurs, {STAGING_REMEDY}")
         })?;
         refresh.await
@@ -71,6 +77,23 @@ pub(super) async fn while_frozen(
     let done = pause.await.ok().transpose()?;
     // An agent that has hung sees the result before the timeout, although the writers may have resumed in between.
     Ok(done.map(|()| began.elapsed()).filter(|pause| *pause < limit))
+}
+
+/// Backups in a shared pause can have the same writer. The first one freezes it, and the last one thaws it.
+#[derive(Default)]
+pub(super) struct FrozenWriters {
+    claims: Mutex<BTreeMap<String, (usize, Arc<OnceCell<()>>)>>,
+    /// Serializes writes of the file.
+    writing: tokio::sync::Mutex<()>,
+}
+
+impl FrozenWriters {
+    fn claim(&self, writer: &str) -> Arc<OnceCell<()>> {
+        let mut claims = self.claims.lock();
+        let (count, freeze) = claims.entry(writer.to_owned()).or_default();
+        *count += 1;
+        Arc::clone(freeze)
+    }
 }
 
 /// When the last pause of each backup has ended at its limit, and that limit, by the backup's volumes.
@@ -102,14 +125,22 @@ struct ThawOnDrop<'a> {
     runtime: &'a dyn ContainerRuntime,
     data_dir: Option<&'a Path>,
     writers: &'a BTreeSet<String>,
+    frozen: &'a FrozenWriters,
     /// In this order, it is killed before it sees the end of its input.
     process: Option<(process::VolumeProcessOutput, process::VolumeProcessInput)>,
 }
 
 impl Drop for ThawOnDrop<'_> {
     fn drop(&mut self) {
-        self.writers.iter().for_each(|writer| self.runtime.thaw(writer));
-        if let Some(directory) = self.data_dir {
+        let mut claims = self.frozen.claims.lock();
+        claims.retain(|writer, (count, _)| {
+            *count -= usize::from(self.writers.contains(writer));
+            if *count == 0 {
+                self.runtime.thaw(writer);
+            }
+            *count > 0
+        });
+        if let Some(directory) = self.data_dir.filter(|_| claims.is_empty()) {
             // An outdated list only thaws containers that are running.
             let _ = fs::remove_file(directory.join(FILE));
         }
@@ -154,6 +185,23 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_writer_of_two_backups_stays_frozen_until_both_have_read_it() {
+        let (engine, frozen) = (&FakeRuntime::new(), &FrozenWriters::default());
+        let pause = async |writers: &[&str], seconds, still_frozen: &[&str]| {
+            let writers = writers.iter().map(|one| (*one).to_owned()).collect();
+            let refresh = async {
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+                assert_eq!(engine.paused(), still_frozen);
+                Ok(())
+            };
+            while_frozen(engine, (Path::new(""), None, frozen), &writers, Duration::from_secs(5), refresh)
+                .await
+        };
+        let done = tokio::try_join!(pause(&["a", "b"], 1, &["a", "b"]), pause(&["b"], 2, &["b"]));
+        assert!(matches!(done, Ok((Some(_), Some(_)))) && engine.paused().is_empty());
+    }
+
     #[test]
     fn the_masters_recognize_an_overrun() {
         let limit = Duration::from_secs(5);
@@ -175,7 +223,13 @@ mod tests {
             let began = Instant::now();
             let done = timeout(
                 Duration::from_secs(canceled_at),
-                while_frozen(&engine, (Path::new(""), None), &writers, Duration::from_secs(5), refresh),
+                while_frozen(
+                    &engine,
+                    (Path::new(""), None, &FrozenWriters::default()),
+                    &writers,
+                    Duration::from_secs(5),
+                    refresh,
+                ),
             )
             .await;
             assert_eq!(

@@ -6,7 +6,7 @@
 use std::{
     io::{self, ErrorKind, Read, Write},
     process,
-    sync::mpsc,
+    sync::{OnceLock, mpsc},
     thread,
     time::Duration,
 };
@@ -16,6 +16,9 @@ use skein_volumes_protocol::{FromProcess, RepositoryTask, ToProcess};
 
 /// The exit code after the agent has closed the pipe.
 const ABANDONED: i32 = 1;
+
+/// The agent's [`ToProcess::Point`]. A process saves only one backup.
+pub(crate) static POINT: OnceLock<String> = OnceLock::new();
 
 /// Reads the task.
 pub(crate) fn task() -> Result<RepositoryTask, String> {
@@ -74,7 +77,12 @@ fn read_line() -> io::Result<String> {
 }
 
 fn read_message() -> io::Result<ToProcess> {
-    Ok(serde_json::from_str(&read_line()?)?)
+    loop {
+        match serde_json::from_str(&read_line()?)? {
+            ToProcess::Point(point) => _ = POINT.set(point),
+            message => return Ok(message),
+        }
+    }
 }
 
 /// Reads the backup data that the agent streams.
@@ -90,7 +98,7 @@ impl Read for AgentDataReader {
         while self.left == 0 && !self.has_ended {
             match read_message()? {
                 ToProcess::Data(size) => self.left = size,
-                ToProcess::Start => {}
+                ToProcess::Start | ToProcess::Point(_) => {}
                 ToProcess::End => self.has_ended = true,
             }
         }
@@ -131,25 +139,25 @@ impl AgentSignals {
 
     /// Reports that the repository is open, and waits until the container is prepared.
     pub(crate) fn wait_for_start(&self) -> Result<(), String> {
-        self.exchange(&FromProcess::Opened, ToProcess::Start)
+        self.exchange(&FromProcess::Opened, &ToProcess::Start)
     }
 
     /// Reports that all volumes were read, and waits for the confirmation to save the backup.
     pub(crate) fn wait_for_end(&self) -> Result<(), String> {
         match self {
-            Self::Watched(_) => self.exchange(&FromProcess::Copied, ToProcess::End),
+            Self::Watched(_) => self.exchange(&FromProcess::Copied, &ToProcess::End),
             Self::InStream => Ok(()),
         }
     }
 
-    fn exchange(&self, report: &FromProcess, expected: ToProcess) -> Result<(), String> {
+    fn exchange(&self, report: &FromProcess, expected: &ToProcess) -> Result<(), String> {
         send(report).map_err(|error| format!("the agent is not responding: {error}"))?;
         let reply = match self {
             Self::Watched(messages) => messages.lock().recv().ok(),
             Self::InStream => read_message().ok(),
         };
         match reply {
-            Some(reply) if reply == expected => Ok(()),
+            Some(reply) if reply == *expected => Ok(()),
             Some(reply) => Err(format!("the agent sent {reply:?} instead of {expected:?}")),
             None => Err("the agent canceled the task".to_owned()),
         }

@@ -7,6 +7,7 @@ mod etag;
 pub mod field_mask;
 pub mod forward_to_leader;
 pub mod read;
+mod release_backup;
 pub(super) mod reserved;
 pub(super) mod reset_fields;
 mod storage;

@@ -13,7 +13,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use skein_common::NodeId;
-use skein_proto::v1;
+use skein_proto::v1::{self, volume_task::Task};
 use tokio::{
     sync::{Notify, mpsc},
     time::timeout,
@@ -21,7 +21,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{VolumeError, relay::Relay};
+use super::{LeaderVolumes, VolumeError, relay::Relay};
 use crate::{
     agent_streams::{AgentStreams, StreamOpenError},
     sessions::registry::Mailbox,
@@ -127,12 +127,12 @@ impl VolumeStreams {
         node: NodeId,
         name: &str,
         task: v1::VolumeTask,
-        relay: Option<&Relay>,
+        (leader, relay): (&LeaderVolumes, Option<&Relay>),
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
         self.check(node, name)?;
         tokio::select! {
-            done = self.follow(node, name, task, relay, on_progress) => done,
+            done = self.follow(node, name, task, (leader, relay), on_progress) => done,
             () = self.tasks.stopped() => Err(VolumeError::Stopping),
         }
     }
@@ -160,18 +160,32 @@ impl VolumeStreams {
         node: NodeId,
         name: &str,
         task: v1::VolumeTask,
-        relay: Option<&Relay>,
+        (leader, relay): (&LeaderVolumes, Option<&Relay>),
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
+        let backup =
+            if let Some(Task::BackUp(backup)) = &task.task { backup.task_id.parse().ok() } else { None };
         let mut agent = self.assign(node, name, task).await?;
         let orders = &agent.orders.clone();
-        let mut relayed = FuturesUnordered::new();
+        let (mut relayed, mut reached) = (FuturesUnordered::new(), FuturesUnordered::new());
         let lost = || VolumeError::Lost { node: name.to_owned() };
         loop {
             let message = tokio::select! {
                 message = agent.next(), if relayed.len() < FILE_REQUESTS => message?,
                 Some(is_sent) = relayed.next() => if is_sent { continue } else { return Err(lost()) },
+                Some(is_sent) = reached.next() => if is_sent { continue } else { return Err(lost()) },
             };
+            let phase = message.phase();
+            if let Some(id) = backup.filter(|_| phase != v1::BackupPhase::Unspecified) {
+                // The agent no longer waits for the response to an earlier phase.
+                reached.clear();
+                reached.push(async move {
+                    let point = Some(leader.reach_phase(id, phase).await);
+                    let response =
+                        v1::ServeVolumeTaskResponse { phase: phase.into(), point, ..Default::default() };
+                    orders.send_timeout(Ok(response), SILENT).await.is_ok()
+                });
+            }
             if let Some((relay, request)) = relay.zip(message.file) {
                 relayed.push(async move {
                     let file = Some(relay.serve(request).await);

@@ -27,6 +27,7 @@ type CallResult = Result<v1::VolumeTaskResult, VolumeError>;
 #[derive(Debug)]
 pub(super) struct AgentCall {
     progress: Option<v1::VolumeProgress>,
+    pub(super) phase: v1::BackupPhase,
     _cancel: DropGuard,
 }
 
@@ -58,8 +59,11 @@ impl LeaderVolumes {
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let driving = async {
             let started = Instant::now();
-            let next =
-                |planner: &VolumePlanner| Ok(self.tasks.lock().next(planner, started.elapsed(), new_id()));
+            let next = |planner: &VolumePlanner| {
+                Ok(self
+                    .next_capture(planner)
+                    .or_else(|| self.tasks.lock().next(planner, started.elapsed(), new_id())))
+            };
             loop {
                 match self.decide(next).await {
                     Ok(true) => {}
@@ -84,7 +88,8 @@ impl LeaderVolumes {
             Box::pin(self.remove_retired_masters()),
         );
         let first_writes = Box::pin(self.save_first_writes());
-        let targets = Box::pin(self.watch_restore_targets());
+        let targets =
+            futures_util::future::join(Box::pin(self.watch_restore_targets()), Box::pin(self.tend_copies()));
         stop.run_until_cancelled(futures_util::future::join4(driving, upkeep, first_writes, targets)).await;
     }
 
@@ -146,9 +151,14 @@ impl LeaderVolumes {
 
     fn start_call(self: &Arc<Self>, task: Arc<VolumeTask>) {
         let (this, cancel) = (self.clone(), CancellationToken::new());
-        self.tasks
-            .lock()
-            .open_call(&task, AgentCall { progress: None, _cancel: cancel.clone().drop_guard() });
+        self.tasks.lock().open_call(
+            &task,
+            AgentCall {
+                progress: None,
+                phase: v1::BackupPhase::Unspecified,
+                _cancel: cancel.clone().drop_guard(),
+            },
+        );
         self.streams.tasks.spawn_until_end(async move {
             cancel.run_until_cancelled(this.follow_call(&task)).await;
         });

@@ -37,7 +37,7 @@ impl FrozenContainers {
         connection: &EngineConnection,
         container: &str,
     ) -> Result<(), RuntimeError> {
-        self.0.lock().insert(container.to_owned(), false);
+        self.0.lock().entry(container.to_owned()).or_default();
         wait_for_starting_execs(connection, container).await.map_err(|error| error.on_change(container))?;
         let failed = |error| RuntimeError::Failed(format!("the cgroup of {container:.12}: {error}"));
         let freezer = Freezer::of(container).map_err(failed)?;

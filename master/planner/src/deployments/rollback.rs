@@ -102,6 +102,7 @@ fn build(
     }));
     let info = DeploymentInfo {
         compose_file: target.info.compose_file.clone(),
+        commit: target.info.commit.clone(),
         restores: Some(target.number),
         warnings,
         ..DeploymentInfo::default()

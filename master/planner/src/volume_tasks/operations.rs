@@ -2,7 +2,7 @@
 //!
 //! Invariant: everything that a step waits for has a deadline, so every operation finishes.
 //!
-//! See `node_restore`, `moves` and `retirement` for what a step does, and `docs/design/operations.md` for the rationale.
+//! See the module of each kind for what a step does, and `docs/design/operations.md` for the rationale.
 
 use std::sync::Arc;
 
@@ -11,11 +11,12 @@ use skein_common::{
     access::{Caller, Role},
 };
 use skein_master_state::storage::{
+    copies::CopyStep,
     operations::{Operation, OperationKind, OperationState, OperationStep, StepWork},
     volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeWork},
 };
 
-use super::{Transition, VolumePlanner, shortened};
+use super::{Transition, VolumePlanner, catalog::Snapshot, shortened};
 
 /// Every change of a step replicates the whole operation, so its size is limited.
 const MAX_NOTES: usize = 8;
@@ -93,8 +94,23 @@ impl VolumePlanner {
             return None;
         }
         let is_next = step.after.iter().all(|earlier| operation.steps[*earlier].is_finished());
-        let abandoned = || is_next.then(|| self.reason_to_abandon(operation, step)).flatten();
-        if let Some(reason) = operation.canceled.clone().or_else(abandoned) {
+        if let StepWork::Copy(CopyStep::Finish { keeps_failed }) = step.work {
+            return is_next.then(|| self.finish_copy_operation(operation, keeps_failed))?;
+        }
+        let abandoned = || {
+            is_next
+                .then(|| {
+                    self.reason_to_abandon(operation, step).or_else(|| self.reason_to_abandon_copy(operation))
+                })
+                .flatten()
+        };
+        let cancellation = match operation.kind {
+            OperationKind::RestoreStack => self.restore_cancellation(operation, position),
+            _ => {
+                operation.canceled.clone().or_else(abandoned).or_else(|| self.missed_release(operation, step))
+            }
+        };
+        if let Some(reason) = cancellation {
             return Some(self.end_step(operation, position, OperationState::Canceled, &reason));
         }
         let mut changed = step.clone();
@@ -139,6 +155,11 @@ impl VolumePlanner {
             (StepWork::Restore { .. } | StepWork::Retire(_), _) => {
                 Err("the step belongs to another kind of operation".to_owned())
             }
+            (StepWork::BackUp(work), _) => self.start_backup_step(operation, work, id),
+            (StepWork::Replace(work), _) => self.start_replace_step(&self.caller_of(operation)?, work, id),
+            (StepWork::Stop(services), _) => self.switch_services(step, services, false),
+            (StepWork::Start { services, .. }, _) => self.switch_services(step, services, true),
+            (StepWork::Copy(work), _) => self.continue_copy(operation, step, work, id),
             (StepWork::Move(work), _) => self.start_move_step(&step.target, work, id),
             (StepWork::Drain(drain), _) => {
                 let start = self.start_drain_step(*drain)?;
@@ -169,7 +190,9 @@ impl VolumePlanner {
 
     /// Why the task's operation no longer wants it. A replica that has already moved still needs its dump, or its way back.
     pub(super) fn cancellation_of(&self, task: &VolumeTask) -> Option<String> {
-        self.step_of(task.id)?.0.canceled.clone().filter(|_| task.step < TaskStep::Starting)
+        let (operation, position) =
+            self.step_of(task.id).filter(|_| task.step < TaskStep::Starting || self.is_for_copy(task))?;
+        operation.canceled.clone().or_else(|| self.missed_release(operation, &operation.steps[position]))
     }
 
     /// The effect that copies the outcome of a finished task to its step.
@@ -188,19 +211,27 @@ impl VolumePlanner {
         Some(self.store_step(operation, position, step))
     }
 
-    fn step_of(&self, task: VolumeTaskId) -> Option<(&Operation, usize)> {
+    /// The task's operation, and the position of its step.
+    #[must_use]
+    pub fn step_of(&self, task: VolumeTaskId) -> Option<(&Operation, usize)> {
         self.tasks.active_operations().find_map(|operation| {
             Some((operation, operation.steps.iter().position(|step| step.task == Some(task))?))
         })
     }
 
-    fn store_step(&self, operation: &Operation, position: usize, step: OperationStep) -> VolumeEffect {
+    pub(super) fn store_step(
+        &self,
+        operation: &Operation,
+        position: usize,
+        step: OperationStep,
+    ) -> VolumeEffect {
         let mut operation = operation.clone();
         operation.steps[position] = step;
         self.store(operation)
     }
 
-    fn store(&self, operation: Operation) -> VolumeEffect {
+    fn store(&self, mut operation: Operation) -> VolumeEffect {
+        self.condense_copy(&mut operation);
         let finished_at = operation.steps.iter().all(OperationStep::is_finished).then_some(self.now);
         VolumeEffect::Operation(Arc::new(Operation { finished_at, ..operation }))
     }
@@ -208,10 +239,20 @@ impl VolumePlanner {
 
 impl Transition {
     /// Keeps an agent's remarks with the step that this transition concludes, because no client may be listening.
-    pub(super) fn add_step_notes(&mut self, task: VolumeTaskId, moved_aside: &[String], warnings: &[String]) {
+    pub(super) fn add_step_notes(
+        &mut self,
+        task: VolumeTaskId,
+        saved: Option<&Snapshot>,
+        moved_aside: &[String],
+        warnings: &[String],
+    ) {
         for effect in &mut self.update.effects {
             let VolumeEffect::Operation(operation) = effect else { continue };
             for step in Arc::make_mut(operation).steps.iter_mut().filter(|step| step.task == Some(task)) {
+                if let StepWork::BackUp(work) = &mut step.work {
+                    work.saved =
+                        saved.filter(|_| step.state == OperationState::Succeeded).map(Snapshot::source);
+                }
                 let what = match step.work {
                     StepWork::Move(_) => "the destination's outdated copy",
                     _ => "the replaced data",

@@ -36,7 +36,8 @@ impl VolumePlanner {
         self.fail_over(id).or_else(|| self.due_conversion(id)).or_else(|| {
             let (work, node) =
                 self.due_backup().filter(|_| !self.awaits_cleanup()).or_else(|| self.due_maintenance())?;
-            self.submit(id, work, node).ok()
+            let together = work.replica().and_then(|replica| self.schedule_together(id, replica));
+            together.or_else(|| self.submit(id, work, node).ok())
         })
     }
 
@@ -62,8 +63,11 @@ impl VolumePlanner {
             // Opening creates a missing repository, which only one task may do.
             .or_else(|| peers().find(|other| !replaces_volumes(task) && other.step == TaskStep::Opening))
             .or_else(|| {
+                // The backups in a shared pause must run concurrently, and have their own limit.
+                let is_alone = |one: &VolumeTask| self.pause_partners(one.id).is_empty();
                 peers()
                     .filter(|other| other.node == task.node && other.step != TaskStep::Starting)
+                    .filter(|other| is_alone(task) && is_alone(other))
                     .nth(if replaces_volumes(task) { 0 } else { PER_NODE - 1 })
             })
     }
@@ -125,9 +129,11 @@ impl VolumePlanner {
             return None;
         }
         let is_free = |node| self.agents.contains(&node) && busy().all(|task| task.node != node);
-        let due = due(&self.state, self.now)
-            .into_iter()
-            .find(|due| is_free(due.node) && !moving.contains(&(due.service, due.slot)))?;
+        let due = due(&self.state, self.now).into_iter().find(|due| {
+            is_free(due.node)
+                && !moving.contains(&(due.service, due.slot))
+                && !self.is_in_operation((due.service, due.slot))
+        })?;
         let (service, slot) = (due.service, due.slot);
         let omits_host_paths = self.should_omit_host_paths((service, slot), due.node);
         Some((VolumeWork::Backup { service, slot, fresh_start: false, omits_host_paths }, due.node))
@@ -179,7 +185,7 @@ impl VolumePlanner {
             .max()
     }
 
-    fn can_maintain(&self, node: NodeId) -> bool {
+    pub(super) fn can_maintain(&self, node: NodeId) -> bool {
         self.agents.contains(&node)
             && self.state.node(node).is_some_and(|node| node.liveness == Liveness::Ready)
     }

@@ -22,7 +22,10 @@ use skein_master_state::{
 use skein_proto::v1::{self, volume_service_server::VolumeService as _};
 use tonic::Request;
 
-use super::write::{WriteOptions, WriteResult, actor};
+use super::{
+    release_backup::check_not_restoring,
+    write::{WriteOptions, WriteResult, actor},
+};
 use crate::{
     current_call::{self, CallContext, run_in_call_context},
     grpc::Api,
@@ -56,7 +59,8 @@ impl Api {
         let Some((before, after)) = write.rehearse(&self.store, command.clone()).await? else {
             return Ok(Vec::new());
         };
-        let before = Box::new(before.without_recreated(command)?);
+        check_not_restoring(&before, command)?;
+        let (original, before) = (before.clone(), Box::new(before.without_recreated(command)?));
         let admission = StorageAdmission { before: &before, after: &after, command, intent };
         let mut admitted = admission.decide(&self.survey(admission).await?)?;
         let conflict =
@@ -76,6 +80,9 @@ impl Api {
         for kind in findings.into_iter().filter(|_| !write.validate_only) {
             self.store.propose(Command::by(actor(&current_call::caller()), kind)).await?.outcome?;
         }
+        admitted
+            .warnings
+            .extend(Box::pin(self.back_up_before_release(write, command, (&original, &after))).await);
         Ok(admitted.warnings)
     }
 

@@ -16,7 +16,7 @@ use skein_compose::{Diagnostic, Severity, Stack, StackFile, stack::stored_file};
 use skein_master_consensus::store::ProposeError;
 use skein_master_planner::deployments::restarts::RestartRules;
 use skein_master_state::{
-    ClusterState, Rejection,
+    ClusterState, FeatureLevel, Rejection,
     access::AccessCommand,
     workloads::deployments::{DeployStack, DeploymentInfo, add_under},
 };
@@ -115,6 +115,10 @@ impl Api {
             write_options(checks, request_id, validate_only, &("deploy_stack", &deploy, hashed), &renewal)?
         };
         deploy.id_seed = rand::random();
+        // The label is not worth blocking deployments during an upgrade.
+        if state.level() >= FeatureLevel::EIGHTH {
+            deploy.info.commit = request.commit;
+        }
         let mut warnings = self.seal_secrets(state, &mut deploy, secrets)?;
         let requested = deploy.services.clone();
         warnings.extend(adapt_to_stack(state, &mut deploy, MAX_DEPLOYMENT_BYTES - bytes)?);

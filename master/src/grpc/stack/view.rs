@@ -52,6 +52,7 @@ pub(super) fn deployment(deployment: &Deployment) -> v1::Deployment {
         created_at: Some(timestamp_to_wire(deployment.created_at)),
         user: deployment.user.clone(),
         message: info.message.clone(),
+        commit: info.commit.clone(),
         outcome: outcome.into(),
         reason: result.reason.clone(),
         finished_at: deployment.finished_at.map(timestamp_to_wire),

@@ -23,7 +23,7 @@ pub const KEPT_DEPLOYMENTS: usize = 10;
 pub const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// Brings a whole stack to a definition, or changes nothing.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeployStack {
     pub stack: String,
@@ -59,6 +59,9 @@ pub struct DeploymentInfo {
     pub message: String,
     /// A Compose file that describes the services; empty = none was sent.
     pub compose_file: Arc<str>,
+    /// The Git commit of the files, with `-dirty` if they had uncommitted changes; empty = unknown.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub commit: String,
     pub rollback_on_failure: bool,
     /// How long new services must stay ready; `None` = the `monitor` of each.
     pub monitor: Option<Duration>,
@@ -150,7 +153,7 @@ pub struct ServiceFailure {
 }
 
 /// The leader's conclusion about a deployment. Skipped if the deployment is no longer open.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeploymentVerdict {
     pub stack: String,
     /// Identifies the deployment, because numbers start again after a stack was removed.
@@ -171,6 +174,10 @@ impl DeployStack {
         if self.info.message.len() > MAX_MESSAGE_BYTES {
             let length = self.info.message.len();
             found.add("message", format!("is {length} bytes; the limit is {MAX_MESSAGE_BYTES}"));
+        }
+        let commit = &self.info.commit;
+        if commit.len() > 128 || !commit.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            found.add("commit", "must have at most 128 letters, digits and hyphens");
         }
         for (position, spec) in self.services.iter().enumerate() {
             let mut own = spec.violations();
