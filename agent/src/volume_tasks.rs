@@ -17,6 +17,7 @@ mod moves;
 mod on_drop;
 mod open;
 mod pause;
+mod point;
 mod process;
 mod queue;
 mod relay;
@@ -129,6 +130,7 @@ struct VolumeTaskContext {
     queues: Arc<TaskQueues>,
     paused: Arc<PausedContainers>,
     overruns: Arc<staging::Overruns>,
+    frozen: Arc<staging::FrozenWriters>,
     /// Set once the incomplete copies and restores of a previous agent run have been removed.
     has_recovered_copies: Arc<OnceCell<()>>,
     tracker: TaskTracker,
@@ -159,6 +161,7 @@ impl VolumeTaskServer {
             queues: Arc::new(TaskQueues::new()),
             paused: Arc::new(paused),
             overruns: Arc::default(),
+            frozen: Arc::default(),
             has_recovered_copies,
             tracker: tasks,
         };
@@ -236,7 +239,7 @@ async fn run(
     let mut link = LeaderLink { outgoing: messages, incoming };
     let closed = async {
         match &relay {
-            Some(relay) => _ = relay.run(orders).await,
+            Some(relay) => _ = relay.run(orders, &forward).await,
             None => {
                 while let Ok(Some(order)) = orders.message().await {
                     let _ = forward.send(order).await;
@@ -291,7 +294,9 @@ async fn perform(
         Task::Verify(v1::VerifyVolumeBackups { scope, sample_bytes }) => {
             RepositoryOperation::Verify { scope: node.scope(scope)?, sample_bytes }
         }
-        Task::BackUp(task) => return Ok(backup::back_up(node, repository, task, progress).await?),
+        Task::BackUp(task) => {
+            return Ok(backup::back_up(node, repository, task, permit, leader, progress).await?);
+        }
         Task::Restore(task) if task.load.is_some() => {
             return Ok(result_with_backups(
                 load::load(node, repository, task, permit.clone(), progress).await?,
@@ -385,6 +390,7 @@ fn result_with_backups(backups: Vec<Backup>) -> v1::VolumeTaskResult {
         cluster_id: backup.replica.cluster,
         stack: backup.replica.stack,
         warnings: backup.warnings,
+        point: point::parse(&backup.point),
         ..Default::default()
     });
     v1::VolumeTaskResult { backups: backups.collect(), ..Default::default() }

@@ -4,6 +4,7 @@
 //! See `volume_tasks` in `master/planner`, which makes all decisions about tasks.
 
 mod agent_task;
+mod copies;
 mod driver;
 mod first_writes;
 mod locations;
@@ -15,6 +16,7 @@ mod removals;
 mod repository;
 mod retired_masters;
 mod room;
+mod shared_pause;
 pub mod start_checks;
 mod step;
 
@@ -42,8 +44,8 @@ use self::{
     driver::{AgentCall, TaskNews},
     moves::MoveStreams,
 };
-use crate::security::Security;
 pub use crate::status::VolumeError;
+use crate::{agent_streams::exec::ExecStreams, measurements::usage::UsageStore, security::Security};
 
 /// How long agents may take to find a new leader. They notice a powered-off one only by its missing heartbeats.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
@@ -57,6 +59,8 @@ pub struct LeaderVolumes {
     security: Security,
     pub streams: Arc<VolumeStreams>,
     holders: HolderLinks,
+    exec: Arc<ExecStreams>,
+    usage: Arc<UsageStore>,
     /// Held from a decision until it is committed.
     deciding: tokio::sync::Mutex<()>,
     tasks: Mutex<VolumeLoop<AgentCall>>,
@@ -64,13 +68,35 @@ pub struct LeaderVolumes {
     /// The moves that are between their two passes.
     moves: Mutex<BTreeMap<VolumeTaskId, MoveStreams>>,
     wake: Notify,
+    /// Wakes the backups that wait for the others in their pause.
+    phase_reached: Notify,
 }
 
 impl LeaderVolumes {
     #[must_use]
-    pub fn new(store: Store, security: Security, streams: Arc<VolumeStreams>, holders: HolderLinks) -> Self {
-        let (deciding, tasks, followers, moves, wake) = Default::default();
-        Self { store, security, streams, holders, deciding, tasks, followers, moves, wake }
+    pub fn new(
+        store: Store,
+        security: Security,
+        streams: Arc<VolumeStreams>,
+        holders: HolderLinks,
+        exec: Arc<ExecStreams>,
+        usage: Arc<UsageStore>,
+    ) -> Self {
+        let (deciding, tasks, followers, moves, wake, phase_reached) = Default::default();
+        Self {
+            store,
+            security,
+            streams,
+            holders,
+            exec,
+            usage,
+            deciding,
+            tasks,
+            followers,
+            moves,
+            wake,
+            phase_reached,
+        }
     }
 
     /// Checks that a backup repository is configured.

@@ -237,7 +237,7 @@ async fn commit(
             let mut previous = staging.join("empty");
             if has_data {
                 let aside = aside_name(name, at, |name| known.iter().any(|volume| volume.name == name));
-                previous = below(&create_aside(&node, &aside, name).await?);
+                previous = below(&create_aside(&node, &aside, name, &part).await?);
                 created.push(aside);
                 let parent = previous.with_file_name("");
                 blocking(move || fs::create_dir_all(parent))
@@ -271,14 +271,21 @@ async fn commit(
 }
 
 /// Returns the directory of a new volume for the previous content of `name`, on the same file system.
-async fn create_aside(node: &VolumeTaskContext, aside: &str, name: &str) -> Result<PathBuf, String> {
+async fn create_aside(
+    node: &VolumeTaskContext,
+    aside: &str,
+    name: &str,
+    part: &Path,
+) -> Result<PathBuf, String> {
     if let Some(parent) =
         node.replicated_paths.get(name).and_then(|path| mirrors::directories::replaced(path))
     {
         let directory = parent.join(aside);
         return replicated_volumes::create(aside, &directory).await.map(|()| directory);
     }
-    let created = node.runtime.create_volume(node.owner()?, aside, Some(name)).await;
+    // A part must not pass for the whole volume in a later restore.
+    let origin: PathBuf = Path::new(name).iter().chain(part).collect();
+    let created = node.runtime.create_volume(node.owner()?, aside, Some(&origin.to_string_lossy())).await;
     created.map_err(|error| format!("failed to create volume {aside}: {error}"))
 }
 

@@ -15,6 +15,9 @@ const SHORT_ID: usize = 8;
 fn users(volume: &Volume) -> String {
     let users = match volume {
         Volume { moved_aside: true, .. } => "replaced by a restore or move".to_owned(),
+        Volume { best_copy_of: replica, .. } if !replica.is_empty() => {
+            format!("best surviving copy of {replica}")
+        }
         Volume { left_behind: true, .. } => "left behind".to_owned(),
         Volume { unused: true, .. } => "unused".to_owned(),
         _ => volume.replicas.join(",") + if volume.split { " (split)" } else { "" },
@@ -88,8 +91,12 @@ impl TableRow for VolumeBackup {
             replica(self),
             text::instant(self.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
             text::age(self.created_at.as_ref(), now),
-            text::bytes(self.size_bytes),
-            self.node.clone(),
+            if self.node_volumes.is_empty() { text::bytes(self.size_bytes) } else { String::new() },
+            match (self.node_volumes.join(","), self.obstacle.as_str()) {
+                (none, _) if none.is_empty() => self.node.clone(),
+                (volumes, "") => format!("{}, in {volumes}", self.node),
+                (volumes, obstacle) => format!("{}, in {volumes} ({obstacle})", self.node),
+            },
             text::bytes(self.added_bytes),
             took.map(text::duration).unwrap_or_default(),
             self.volumes.join(","),

@@ -52,8 +52,7 @@ impl ApiClient {
         }
     }
 
-    pub async fn remove_volume(&self, node: &str, name: &str, all_copies: bool) -> Result<(), Failure> {
-        let request = v1::RemoveVolumeRequest { node: node.to_owned(), name: name.to_owned(), all_copies };
+    pub async fn remove_volume(&self, request: v1::RemoveVolumeRequest) -> Result<(), Failure> {
         call!(self, RetrySafety::WhenNotDone, volumes.remove_volume(request)).map(drop)
     }
 
@@ -85,7 +84,15 @@ impl ApiClient {
         target: &str,
         all_clusters: bool,
     ) -> Result<v1::ListVolumeBackupsResponse, Failure> {
-        let request = v1::ListVolumeBackupsRequest { target: target.to_owned(), all_clusters };
+        let request =
+            v1::ListVolumeBackupsRequest { target: target.to_owned(), all_clusters, ..Default::default() };
+        self.restore_points(request).await
+    }
+
+    pub async fn restore_points(
+        &self,
+        request: v1::ListVolumeBackupsRequest,
+    ) -> Result<v1::ListVolumeBackupsResponse, Failure> {
         call!(self, RetrySafety::WhenNotDone, volumes.list_volume_backups(request))
     }
 

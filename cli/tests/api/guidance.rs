@@ -45,6 +45,7 @@ async fn node_removal_lists_lost_volumes() {
         source: "shop_data".to_owned(),
         owner: "shop_db.1".to_owned(),
         need: v1::DataNeed::InUse.into(),
+        best_copy: false,
     }];
     world.lock().unwrap().nodes = vec![broken];
     let a = serve("a", &world).await;

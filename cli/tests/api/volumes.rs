@@ -103,7 +103,7 @@ impl VolumeService for FakeMasterServer {
         let volumes = vec![volume("data", "n1", "db.1"), volume("data", "n2", ""), volume("logs", "n2", "")];
         let reason = "is not connected".to_owned();
         let unreached = vec![v1::UnreachedNode { node: "n3".to_owned(), reason }];
-        Ok(Response::new(v1::ListVolumesResponse { volumes, unreached, host_paths: Vec::new() }))
+        Ok(Response::new(v1::ListVolumesResponse { volumes, unreached, ..Default::default() }))
     }
 
     async fn remove_volume(
@@ -318,6 +318,7 @@ async fn the_backup_of_a_removed_service_is_not_reported_as_lost() {
         need: v1::DataNeed::Removed.into(),
         owner: owner.to_owned(),
         source: source.to_owned(),
+        best_copy: false,
     });
     world.lock().unwrap().nodes = vec![v1::Node { data: data.into(), ..node("n3") }];
     let ended = skein(&[&serve("a", &world).await], "node rm n3 --force").await;

@@ -9,10 +9,16 @@ import type { Action } from './action';
 
 export const replicaOf = ({ service, slot, node }: VolumeBackup): string => `${service}.${slot || node}`;
 
+export function placeOf({ nodeVolumes, node, obstacle }: VolumeBackup): string {
+  if (nodeVolumes.length === 0) return 'Repository';
+  return `${nodeVolumes.join(', ')} on ${node}${obstacle && ` (${obstacle})`}`;
+}
+
 export function restoreBackup(backup: VolumeBackup): Action {
   const method = VolumeService.method.restoreVolumeBackup;
   const [replica, service] = [replicaOf(backup), cluster.service(backup.service)];
   const taken = moment(millis(backup.createdAt));
+  const point = backup.nodeVolumes[0] ? placeOf(backup) : `the backup of ${taken} (${bytes(backup.sizeBytes)})`;
   return {
     label: 'Restore',
     subject: replica,
@@ -28,7 +34,7 @@ export function restoreBackup(backup: VolumeBackup): Action {
     ],
     plan: ({ node }) => ({
       summary: service
-        ? `Restores the backup of ${taken} (${bytes(backup.sizeBytes)}). ${replica} is unavailable in the meantime.`
+        ? `Restores ${point}. ${replica} is unavailable in the meantime.`
         : `Restores the backup of ${taken} on ${node}, where ${backup.service} will run once it is deployed.`,
       warnings: service && [`${replica} loses the changes since ${taken}. If the restore fails, it stays stopped.`],
       details: backup.volumes.map(

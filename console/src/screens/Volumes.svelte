@@ -5,10 +5,10 @@
   import { ReplicationState, type Volume, VolumeService, type VolumeTaskStatus } from '$proto/volume_service_pb';
   import { type Action, offered } from '../actions/action';
   import { backUpVolumes } from '../actions/service';
-  import { removeVolume, replicaOf, restoreBackup } from '../actions/volume';
+  import { placeOf, removeVolume, replicaOf, restoreBackup } from '../actions/volume';
   import { cluster } from '../api/cluster.svelte';
   import { query } from '../api/query.svelte';
-  import { bytes, count, words } from '../model/format';
+  import { bytes, count, millis, words } from '../model/format';
   import { serviceOfReplica, volumesOf } from '../model/objects';
   import { type State, type Tone, stateOf } from '../model/state';
   import { type Cell, amount, linkTo, mono } from '../ui/cell';
@@ -20,7 +20,15 @@
   const hasRepository = $derived(!!settings.data?.effective?.volumeBackups?.location);
   // These two calls make the nodes read their disks and the repository.
   const volumes = query(VolumeService.method.listVolumes, () => ({}), 30_000);
-  const backups = query(VolumeService.method.listVolumeBackups, () => (hasRepository ? {} : undefined), 30_000);
+  const backups = query(
+    VolumeService.method.listVolumeBackups,
+    () => (hasRepository ? { withCopies: true } : undefined),
+    30_000,
+  );
+  const points = $derived(
+    backups.data &&
+      [...backups.data.copies, ...backups.data.backups].sort((a, b) => millis(b.createdAt) - millis(a.createdAt)),
+  );
   const tasks = query(VolumeService.method.listVolumeTasks, () => ({}), 2000);
   const unreached = $derived(volumes.data?.unreached ?? []);
   const rows = $derived(volumes.data && [...volumes.data.volumes, ...volumes.data.hostPaths]);
@@ -31,7 +39,8 @@
 
   const serviceOf = (replica: string): Service | undefined => cluster.service(serviceOfReplica(replica));
 
-  function usersOf({ movedAside, leftBehind, replicas }: Volume): Cell {
+  function usersOf({ movedAside, leftBehind, bestCopyOf, replicas }: Volume): Cell {
+    if (bestCopyOf) return `Best surviving copy of ${bestCopyOf}`;
     if (movedAside) return 'Replaced by a restore';
     if (leftBehind) return 'Left behind';
     return replicas.length === 0 || replicas.some(serviceOf)
@@ -72,11 +81,11 @@
 
   function actionsOf(volume: Volume): Action[] {
     const service = volume.replicas.map(serviceOf).find(Boolean);
-    const latest = backups.data?.backups.find((backup) => volume.replicas.includes(replicaOf(backup)));
+    const latest = points?.find((point) => !point.obstacle && volume.replicas.includes(replicaOf(point)));
     return offered([
       hasRepository && service && isCovered(volume, service) && backUpVolumes(service),
       (!service || isCovered(volume, service)) && latest && restoreBackup(latest),
-      !service && removeVolume(volume),
+      !service && !volume.bestCopyOf && removeVolume(volume),
     ]);
   }
 </script>
@@ -112,7 +121,7 @@
 <Table
   title="Backups"
   source={hasRepository ? backups : settings}
-  rows={backups.data?.backups}
+  rows={points}
   empty={hasRepository
     ? 'No backups yet.'
     : 'Backups start with the first data. They need a cluster key, and agents that run as root.'}
@@ -120,9 +129,10 @@
   columns={[
     { title: 'Replica', cell: replicaOf },
     { title: 'Taken', cell: (row) => row.createdAt },
+    ...(backups.data?.copies.length ? [{ title: 'Place', cell: placeOf }] : []),
     { title: 'Content', cell: (row) => (row.volumes.length > 0 ? row.volumes : 'Dump'), minor: true },
     { title: 'ID', cell: (row) => mono(row.id.slice(0, 8)), minor: true },
-    { title: 'Size', cell: (row) => amount(row.sizeBytes, bytes), numeric: true },
+    { title: 'Size', cell: (row) => (row.nodeVolumes[0] ? undefined : amount(row.sizeBytes, bytes)), numeric: true },
     { title: 'Actions', cell: (row) => ({ actions: offered([restoreBackup(row)]) }) },
   ]}
 />

@@ -62,13 +62,17 @@ fn left_volumes(data: &[(&str, &NodeData)]) -> Vec<CheckResult> {
     };
     let left = data.iter().filter(|(node, one)| one.kind() == DataKind::Volume && is_left(node, &one.source));
     // Replicas that share a volume leave it together.
-    let owners = BTreeMap::from_iter(left.rev().map(|(node, one)| ((*node, &one.source), &one.owner)));
-    let describe = |((node, source), owner): ((&str, &String), &String)| {
+    let owners = BTreeMap::from_iter(left.rev().map(|(node, one)| ((*node, &one.source), *one)));
+    let describe = |((node, source), NodeData { owner, best_copy, .. }): ((&str, &String), &NodeData)| {
         let remove = format!("run skein volume rm {source} --node {node}");
         let is_current = |one: &NodeData| {
             one.source == *source && one.owner == *owner && one.need() != DataNeed::LeftBehind
         };
         let (detail, remedy) = match data.iter().find(|(_, one)| is_current(one)) {
+            _ if *best_copy => (
+                format!("volume {source} on {node} may be the latest surviving data of {owner}"),
+                format!("keep it; skein volume backups {owner} lists what you can restore"),
+            ),
             Some((other, _)) => (
                 format!("{node} has an unused copy of volume {source}, which {owner} now uses on {other}"),
                 format!("once you no longer need that copy, {remove}"),
@@ -125,7 +129,13 @@ mod tests {
     use super::*;
 
     fn data(kind: DataKind, source: &str, owner: &str, need: DataNeed) -> NodeData {
-        NodeData { kind: kind.into(), source: source.to_owned(), owner: owner.to_owned(), need: need.into() }
+        NodeData {
+            kind: kind.into(),
+            source: source.to_owned(),
+            owner: owner.to_owned(),
+            need: need.into(),
+            best_copy: false,
+        }
     }
 
     #[test]
@@ -145,6 +155,14 @@ mod tests {
         let found = left_volumes(&[("n1", &first), ("n1", &second), ("n2", &moved)]);
         let messages: Vec<_> = found.iter().map(|one| one.message.as_str()).collect();
         assert_eq!(messages, ["n1 has an unused copy of volume files, which web.1 now uses on n2"]);
+    }
+
+    #[test]
+    fn the_best_surviving_copy_is_not_offered_for_deletion() {
+        let left = NodeData { best_copy: true, ..data(Volume, "pg", "db.1", LeftBehind) };
+        let found = left_volumes(&[("n1", &left), ("n2", &data(Volume, "pg", "db.1", Stopped))]);
+        assert_eq!(found[0].message, "volume pg on n1 may be the latest surviving data of db.1");
+        assert!(!found[0].to_string().contains("volume rm"));
     }
 
     #[test]

@@ -54,7 +54,7 @@ pub fn due(state: &ClusterState, now: Timestamp) -> Vec<DueBackup> {
 
 /// A replica that is starting may still be preparing its data. Only a dump needs a container, so the other methods also
 /// cover replicas that are stopped or unhealthy.
-fn candidates(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<(Slot, NodeId)> {
+pub(crate) fn candidates(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<(Slot, NodeId)> {
     let (volumes, mut replicas) = (state.volumes(), state.volumes().saved_replicas(service));
     replicas.retain(|&(slot, _)| {
         let mut live = state.instances_in(service.id, slot).filter(|one| one.is_live());
@@ -86,7 +86,7 @@ fn due_since(
         anonymous.filter(|(name, _)| known.saved.as_ref().is_some_and(|one| !one.volumes.contains(name)));
     let gained = written.map(|(_, one)| one.used_at).chain(storage_gained_at(state, service, slot));
     let gained = gained.filter(|at| known.last.is_some_and(|last| last < *at));
-    let scheduled = gained.chain(relocated).fold(scheduled, Ord::min);
+    let scheduled = gained.chain(known.unsaved_since).chain(relocated).fold(scheduled, Ord::min);
     let is_daily = state.volumes().has_outgrown_pause(service, slot);
     // A backoff could skip the quietest hour.
     let failure = known.failure.as_ref().filter(|_| !(is_daily && known.exceeded_pause().is_some()));

@@ -8,6 +8,7 @@
 
 mod backup;
 pub mod catalog;
+pub mod copies;
 pub mod coverage;
 mod first_write;
 pub mod holders;
@@ -18,12 +19,16 @@ mod orphans;
 pub mod removal;
 mod replication;
 mod restore;
+pub mod restore_points;
 pub mod restore_request;
 mod resume;
 pub mod retirement;
 mod schedule;
 #[cfg(test)]
 mod simulation;
+pub mod stack_backup;
+pub mod stack_points;
+pub mod stack_restore;
 mod stopping;
 #[cfg(test)]
 mod tests;
@@ -102,6 +107,7 @@ impl VolumePlanner {
             .or_else(|| self.submit(id, VolumeWork::Replicate, self.due_replication()?).ok())
             .or_else(|| active.into_iter().find_map(|task| self.advance(task)))
             .or_else(|| self.advance_operations(id))
+            .or_else(|| self.expire_copy())
             .or_else(|| self.restore_pause())
     }
 
@@ -139,6 +145,7 @@ impl VolumePlanner {
         }
         let mut next = match (&task.work, task.step) {
             (VolumeWork::Move(work), _) => self.continue_move(task, work)?,
+            (_, TaskStep::Saving) if needs_upload(task) => self.use_upload(task, snapshots.first()),
             (VolumeWork::Backup { service, slot, fresh_start, .. }, _) => {
                 self.continue_backup(task, (*service, *slot), *fresh_start, &snapshots)
             }
@@ -175,7 +182,7 @@ impl VolumePlanner {
             let message = format!("{} of {}: {}", task.work.name(), task.target, warnings.join("; "));
             next.update.effects.push(VolumeEffect::Skipped { service, message: shortened(&message) });
         }
-        next.add_step_notes(id, &moved_aside, &warnings);
+        next.add_step_notes(id, snapshots.first(), &moved_aside, &warnings);
         Some(next)
     }
 
@@ -315,12 +322,13 @@ impl VolumePlanner {
                 VolumeWork::Move(_) if other.step == TaskStep::Copying => "a restore needs its destination",
                 _ => return None,
             };
-            return self.cancel(other.id, reason).filter(|_| is_restore(task));
+            return self.cancel(other.id, reason).filter(|_| is_restore(task) && !self.is_for_copy(task));
         }
         if self.awaits_holders(task) {
             return None;
         }
         Some(match &task.work {
+            _ if needs_upload(task) => self.enter(task, TaskStep::Saving, Vec::new()),
             VolumeWork::Backup { service, slot, .. } => self.start_backup(task, (*service, *slot)),
             VolumeWork::Restore(restore) => self.continue_restore(task, restore, &[]),
             VolumeWork::Extract { .. } | VolumeWork::Replicate => {
@@ -346,13 +354,23 @@ impl VolumePlanner {
         let outcome = if is_moot { TaskStep::Canceled } else { outcome };
         let mut failed = VolumeTask { problem: shortened(reason), ..task.clone() };
         let mut effects = match (&task.work, task.step) {
+            // Its operation reports that it has given up, which says nothing about the scheduled backups.
+            (VolumeWork::Backup { .. }, _)
+                if outcome == TaskStep::Canceled && self.cancellation_of(task).is_some() =>
+            {
+                Vec::from_iter(
+                    self.held_by(task)
+                        .into_iter()
+                        .map(|held| change(held, VolumeChange::Release { home: None })),
+                )
+            }
             (VolumeWork::Backup { service, slot, .. }, _) => self.end_backup(
                 task,
                 (*service, *slot),
                 VolumeChange::BackupFailed { reason: shortened(reason) },
             ),
             (VolumeWork::Restore(restore), step) => {
-                if (step, outcome) == (TaskStep::Saving, TaskStep::Failed) {
+                if (step, outcome) == (TaskStep::Saving, TaskStep::Failed) && !needs_upload(task) {
                     failed.problem = shortened(&format!("{NOT_SAVED}{reason}"));
                 }
                 self.abort_restore(&failed, restore, unchanged)
@@ -460,6 +478,11 @@ impl VolumePlanner {
 
 const fn is_restore(task: &VolumeTask) -> bool {
     matches!(task.work, VolumeWork::Restore(_) | VolumeWork::Extract { .. })
+}
+
+/// A restore point on another node, or under other names, gets to its target through the repository.
+fn needs_upload(task: &VolumeTask) -> bool {
+    task.work.source().is_some_and(|source| source.copy.is_some()) && !task.adopts_copy()
 }
 
 /// An agent runs one of these at a time.

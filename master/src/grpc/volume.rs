@@ -19,7 +19,7 @@ use std::{pin::Pin, sync::Arc};
 
 use futures_util::{Stream, StreamExt as _};
 use skein_common::{Violations, service::is_volume_name};
-use skein_master_planner::mirrors;
+use skein_master_planner::{mirrors, volume_tasks::restore_points::best_copy_of};
 use skein_master_state::{ClusterState, Command, storage::mirrors::MirrorCommand};
 use skein_proto::v1::{
     self, volume_service_client::VolumeServiceClient, volume_service_server::VolumeService,
@@ -28,6 +28,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+pub(super) use self::operations::copies::drills_to_wire;
 use self::replica::{authorize_replicas, replica, resolve_target};
 use super::{
     Api, RpcResult,
@@ -95,10 +96,18 @@ impl VolumeService for Api {
         request: Request<v1::RemoveVolumeRequest>,
     ) -> RpcResult<v1::RemoveVolumeResponse> {
         let leader = on_leader!(self, VolumeServiceClient::remove_volume(&request));
-        let v1::RemoveVolumeRequest { node, name, all_copies } = request.into_inner();
+        let v1::RemoveVolumeRequest { node, name, all_copies, accept_data_loss } = request.into_inner();
         required(&[("node", &node), ("name", &name)])?;
         let state = self.present_state().await?;
         let node = read::node(&state, &node).map_err(CallError::from)?;
+        if let Some(replica) = best_copy_of(&state, node.id, &name).filter(|_| !accept_data_loss) {
+            let on = &node.description.name;
+            return Err(CallError::from(VolumeError::Rejected(format!(
+                "{name} on {on} may be the latest surviving data of {replica}: see skein volume backups {replica}; to \
+                 delete it anyway, run skein volume rm {name} --node {on} --accept-data-loss"
+            )))
+            .into());
+        }
         let copies = if all_copies { Copies::All } else { Copies::OnNode };
         current_call::record_changed_object(|| format!("volume {name} on {}", node.description.name));
         leader.volumes.remove(node.id, name, copies).await.map_err(CallError::from)?;

@@ -27,6 +27,10 @@ impl LeaderVolumes {
         path: &str,
         reserved_bytes: u64,
     ) -> Result<(), VolumeError> {
+        // Volumes on a node are not in the repository yet, and need no space if the replica continues with them.
+        if backup.copy.is_some() {
+            return Ok(());
+        }
         let state = self.store.snapshot();
         let paths = state.services().flat_map(|service| state.volumes().host_paths(service));
         let paths = paths.filter(|path| targets.contains(&path.name)).map(describe_host_path).collect();

@@ -1,6 +1,7 @@
 //! Translates the step of a volume task into a request to its agent, and the response into the planner's input.
 
 use skein_common::{NodeId, Timestamp, instance::Slot, service::BackupMethod};
+pub use skein_master_planner::volume_tasks::stack_points::BEFORE_RESTORE;
 use skein_master_planner::volume_tasks::{ReplicaKey, StepResult, VolumePlanner, catalog::Snapshot};
 use skein_master_state::{
     ClusterState,
@@ -16,8 +17,6 @@ use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, relay::Relay, re
 
 /// How much of each replica's latest backup a verification reads back.
 const SAMPLE_BYTES: u64 = 64 << 20;
-/// Follows a service's name in the backups that its restores take, which must not become its latest ones.
-pub const BEFORE_RESTORE: &str = ".before-restore";
 
 impl LeaderVolumes {
     pub(super) async fn call(
@@ -66,7 +65,7 @@ impl LeaderVolumes {
                     homes,
                     replicated_paths: super::mirrors::replicated_paths(state, node),
                 },
-                relay.as_ref(),
+                (self, relay.as_ref()),
                 on_progress,
             )
             .await
@@ -81,6 +80,9 @@ impl LeaderVolumes {
             return Box::pin(self.perform_move(task, work, on_progress)).await;
         }
         if task.step != TaskStep::Opening {
+            if let Some(copy) = task.work.source().and_then(|source| source.copy.as_ref()) {
+                return Box::pin(self.read_copy(task, copy, on_progress)).await;
+            }
             let (request, paths) = {
                 let planner = self.planner();
                 (request(&planner, task)?, super::locations::host_paths(&planner.state, &task.work))
@@ -160,6 +162,7 @@ pub fn snapshot(backup: &v1::VolumeBackup) -> Snapshot {
     let v1::VolumeBackup { id, created_at, cluster_id, stack, service, slot, node, volumes, .. } =
         backup.clone();
     let created_at = created_at.and_then(|at| timestamp_from_wire("created_at", at).ok()).unwrap_or_default();
+    let point = backup.point.clone().unwrap_or_default();
     let pause = backup.pause.and_then(|pause| pause.try_into().ok()).unwrap_or_default();
     Snapshot {
         id,
@@ -171,7 +174,30 @@ pub fn snapshot(backup: &v1::VolumeBackup) -> Snapshot {
         node,
         volumes,
         pause,
-        unwritten: Vec::new(),
+        group: point.id,
+        // The only replica of a stack needs no shared pause.
+        simultaneous_count: if point.simultaneous || point.replicas == 1 { point.replicas } else { 0 },
+        ..Snapshot::default()
+    }
+}
+
+/// Describes a restore point that is no backup.
+#[must_use]
+pub fn copy_to_wire(point: &Snapshot) -> v1::VolumeBackup {
+    let Snapshot { id, created_at, cluster, stack, service, slot, node, volumes, copy, obstacle, .. } =
+        point.clone();
+    v1::VolumeBackup {
+        id,
+        created_at: Some(timestamp_to_wire(created_at)),
+        cluster_id: cluster,
+        stack,
+        service,
+        slot,
+        node,
+        volumes,
+        node_volumes: copy.into_iter().flat_map(|copy| copy.sources.into_values()).collect(),
+        obstacle: obstacle.map(|one| one.describe().to_owned()).unwrap_or_default(),
+        ..Default::default()
     }
 }
 
@@ -285,6 +311,8 @@ fn back_up(
         consistency,
         stack: task.stack.clone(),
         excludes: policy.exclude,
+        task_id: task.id.to_string(),
+        shares_pause: !planner.pause_partners(task.id).is_empty(),
     })
 }
 

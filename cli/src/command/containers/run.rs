@@ -198,7 +198,11 @@ fn outcome(instance: &Instance) -> Result<(), Failure> {
 }
 
 /// Waits until the job's instance meets a condition, and reports what delays its start.
-async fn wait_for(app: &App, job: &Service, is_met: impl Fn(&Instance) -> bool) -> Result<Instance, Failure> {
+pub async fn wait_for(
+    app: &App,
+    job: &Service,
+    is_met: impl Fn(&Instance) -> bool,
+) -> Result<Instance, Failure> {
     let subject = InstancesSubject { service: job.id.clone(), node: String::new() };
     let (mut watch, mut shown, mut latest) =
         (ResumableWatch::new(&app.api.masters, subject), String::new(), 0);

@@ -8,14 +8,15 @@ mod relocate;
 mod restore;
 pub mod undeployed;
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use clap_complete::ArgValueCompleter;
 use skein_compose::diagnostic::suggest;
 use skein_output::{OutputFormat, text, volume::short_id};
 use skein_proto::v1::{
-    CopyVolumeRequest, PromoteVolumeRequest, Volume, VolumeCopied, copy_volume_response::News as CopyNews,
-    create_volume_backup_response::News as BackupNews, verify_volume_backups_response::News as VerifyNews,
+    CopyVolumeRequest, ListVolumeBackupsRequest, PromoteVolumeRequest, RemoveVolumeRequest, Volume,
+    VolumeCopied, copy_volume_response::News as CopyNews, create_volume_backup_response::News as BackupNews,
+    verify_volume_backups_response::News as VerifyNews,
 };
 
 use self::{forget::ForgetArgs, prune::PruneArgs, relocate::MoveArgs, restore::RestoreArgs};
@@ -76,6 +77,9 @@ pub struct RmArgs {
     /// Delete a replicated volume, on both of its nodes
     #[arg(long)]
     pub all_copies: bool,
+    /// Delete a copy that was left behind, even if it may be the latest data of its replica that survives
+    #[arg(long)]
+    pub accept_data_loss: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -138,6 +142,8 @@ pub struct BackupArgs {
 }
 
 /// List volume backups, optionally for one service or replica
+///
+/// The table also has the restore points that are volumes on a node: the originals of moves, and replaced data.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein volume backups shop_db.1\n  skein volume backups -o wide")]
 pub struct BackupsArgs {
@@ -147,6 +153,9 @@ pub struct BackupsArgs {
     /// Include the backups that other clusters have saved in the same location
     #[arg(long)]
     pub all_clusters: bool,
+    /// Include the restore points on nodes in every output format
+    #[arg(long)]
+    pub all: bool,
 }
 
 /// List running and recent backups, restores, copies, prunes and verifications
@@ -192,7 +201,9 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
                 }
                 (found, _) => found?,
             };
-            app.api.remove_volume(&volume.node, &volume.name, args.all_copies).await?;
+            let (node, name) = (volume.node.clone(), volume.name.clone());
+            let RmArgs { all_copies, accept_data_loss, .. } = args;
+            app.api.remove_volume(RemoveVolumeRequest { node, name, all_copies, accept_data_loss }).await?;
             if !volume.home_path.is_empty() {
                 let path = skein_output::text::printable(&volume.home_path);
                 app.terminal.note(&format!("{path} stays, because it belongs to a project's home"));
@@ -356,7 +367,13 @@ pub async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<(), F
 }
 
 async fn list_backups(app: &App, args: &BackupsArgs) -> Result<(), Failure> {
-    let listed = app.api.volume_backups(&args.target, args.all_clusters).await?;
+    // Scripts expect only backups.
+    let is_table = matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && !app.terminal.quiet;
+    let (target, all_clusters, with_copies) = (args.target.clone(), args.all_clusters, is_table || args.all);
+    let mut listed =
+        app.api.restore_points(ListVolumeBackupsRequest { target, all_clusters, with_copies }).await?;
+    listed.backups.append(&mut listed.copies);
+    listed.backups.sort_by_key(|one| Reverse(text::instant(one.created_at.as_ref())));
     app.print_list(&listed.backups)?;
     if listed.other_clusters_backups > 0 {
         let count = listed.other_clusters_backups;

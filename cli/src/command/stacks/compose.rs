@@ -11,6 +11,7 @@ mod events;
 mod first_copy;
 mod format;
 mod inspect;
+mod job_files;
 mod lifecycle;
 mod logs;
 mod one_off;

@@ -166,6 +166,8 @@ fn other_holder<'a>(
         other.description.address != own.address
             && other.suits(&one.service.spec)
             && state.volumes().data_on(other.id, state.time()).iter().all(|known| known.source != one.source)
+            // A lost server has joined again, with the volume that a restore has superseded.
+            && state.volumes().left_on(other.id).all(|(source, _)| *source != one.source)
     })
 }
 

@@ -47,7 +47,16 @@ impl BackupGap {
         let back_up = |replica| format!("skein volume backup {replica}");
         let (cause, remedy) = match self {
             Self::Failed { replica, reason } => {
-                return (format!("the last backup failed: {reason}"), back_up(replica));
+                // The masters and the agents name the flag whenever a plain retry would fail in the same way.
+                let remedy = if reason.contains("--fresh-start") {
+                    format!(
+                        "skein volume restore {replica}, or keep the current data: {} --fresh-start",
+                        back_up(replica)
+                    )
+                } else {
+                    back_up(replica)
+                };
+                return (format!("the last backup failed: {reason}"), remedy);
             }
             Self::Pending { replica } | Self::Shared { replica } => {
                 return ("there is no recent backup".to_owned(), back_up(replica));
@@ -138,6 +147,8 @@ fn of_replica(
         Some(last) if !last.volumes.is_empty() && !last.volumes.contains(&name) => {
             last.complete_at.filter(|_| last.omits_host_paths && data.kind == DataKind::BindMount)
         }
+        // The time is that of data which a restore has taken from elsewhere.
+        None if known.unsaved_since.is_some() => None,
         _ => known.last,
     };
     let last_backup =

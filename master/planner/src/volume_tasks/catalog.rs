@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use skein_common::{Timestamp, instance::Slot};
 use skein_master_state::{
-    ClusterState, state::volumes::anonymous_target, storage::volume_tasks::BackupSource,
+    ClusterState,
+    state::volumes::anonymous_target,
+    storage::volume_backups::{BackupSource, NodeCopy},
 };
 
 use super::ReplicaKey;
 
-/// A backup, as an agent lists it.
+/// A restore point: a backup as an agent lists it, or a copy on a node from `restore_points`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Snapshot {
     pub id: String,
@@ -23,10 +25,41 @@ pub struct Snapshot {
     pub node: String,
     /// Empty if the backup is the output of a command.
     pub volumes: Vec<String>,
+    /// The operation that took it along with other backups of its stack; empty = none.
+    pub group: String,
+    /// The number of replicas in its stack, if all were captured at the same moment; otherwise 0.
+    pub simultaneous_count: u32,
     /// Known only for a backup that has just been saved.
     pub pause: Duration,
     /// Likewise: the directories to which no container had written.
     pub unwritten: Vec<String>,
+    /// `None` = it is a backup.
+    pub copy: Option<NodeCopy>,
+    pub obstacle: Option<Obstacle>,
+}
+
+/// Why a restore takes a point only by its ID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    Replaced,
+    Incomplete,
+    Unavailable,
+    Outdated,
+    /// Counts only if the replica has a backup.
+    New,
+}
+
+impl Obstacle {
+    #[must_use]
+    pub const fn describe(self) -> &'static str {
+        match self {
+            Self::Replaced => "replaced by a restore",
+            Self::Incomplete => "lacks a volume",
+            Self::Unavailable => "its node is down",
+            Self::Outdated => "another service has a later backup",
+            Self::New => "descends from no backup",
+        }
+    }
 }
 
 impl Snapshot {
@@ -64,19 +97,29 @@ impl Snapshot {
 
     #[must_use]
     pub fn source(&self) -> BackupSource {
-        BackupSource { id: self.id.clone(), created_at: Some(self.created_at), volumes: self.volumes.clone() }
+        BackupSource {
+            id: self.id.clone(),
+            created_at: Some(self.created_at),
+            volumes: self.volumes.clone(),
+            copy: self.copy.clone(),
+            is_foreign: self.copy.is_some(),
+        }
     }
 }
 
-/// The latest backup up to a time, or the only backup whose ID has a prefix.
+/// The latest restore point without an obstacle up to a time, or the only one whose ID has a prefix.
 pub fn choose<'a>(
     snapshots: impl Iterator<Item = &'a Snapshot>,
     prefix: &str,
     at: Option<Timestamp>,
 ) -> Option<&'a Snapshot> {
-    let found =
-        snapshots.filter(|one| one.id.starts_with(prefix) && at.is_none_or(|at| one.created_at <= at));
-    let found: Vec<_> = found.collect();
+    let all = Vec::from_iter(snapshots);
+    let is_open = |obstacle| obstacle == Obstacle::New && all.iter().all(|one| one.copy.is_some());
+    let found = all
+        .iter()
+        .copied()
+        .filter(|one| one.id.starts_with(prefix) && at.is_none_or(|at| one.created_at <= at));
+    let found: Vec<_> = found.filter(|one| !prefix.is_empty() || one.obstacle.is_none_or(is_open)).collect();
     let is_ambiguous = !prefix.is_empty() && found.len() > 1;
     found.into_iter().max_by_key(|one| one.created_at).filter(|_| !is_ambiguous)
 }

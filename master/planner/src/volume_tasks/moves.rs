@@ -23,7 +23,7 @@ use skein_master_state::storage::{
 };
 
 pub(super) use self::start::READY_WITHIN;
-use super::{ReplicaKey, Transition, VolumePlanner, change};
+use super::{ReplicaKey, Transition, VolumePlanner, change, restore_points::Succession};
 use crate::{
     disruption::{awaited_work, must_finish},
     volume_move::{self, MoveRequest},
@@ -126,7 +126,13 @@ impl VolumePlanner {
                 false,
             );
         }
+        let is_move = matches!(&task.work, VolumeWork::Move(work) if work.conversion.is_none());
+        let replicas = moved.replicas.iter().filter(|_| is_move);
+        let left =
+            replicas.filter_map(|one| self.record_succession(*one, moved.to, Succession::Move(moved.time)));
+        let left = Vec::from_iter(left);
         let mut effects = vec![effect(moved)];
+        effects.extend(left);
         effects.extend(self.release_users(task));
         self.await_start(task, effects)
     }

@@ -249,8 +249,7 @@ fn plan_step(
     selection: &RestoreRequest<'_>,
     backups: &[Snapshot],
 ) -> OperationStep {
-    let own: Vec<_> =
-        backups.iter().filter(|backup| backup.is_of_replica(state, replica.key())).cloned().collect();
+    let own = super::restore_points::of_replica(state, replica.key(), backups);
     let (backup, message) = match selection.select(state, replica.name.clone(), &own, true) {
         Ok(backup) => (Some(backup.source()), String::new()),
 
@@ -291,7 +290,7 @@ fn candidate(
 }
 
 /// The message of a step, which follows the name of its replica.
-fn explain(error: RestoreError) -> String {
+pub(super) fn explain(error: RestoreError) -> String {
     match error {
         RestoreError::Denied(denied) => denied.to_string(),
         RestoreError::NoBackup { name } => format!("no backup was found; see skein volume backups {name}"),

@@ -66,7 +66,12 @@ impl VolumePlanner {
             let failed = VolumeChange::RestoreFailed { reason: UNKNOWN_OUTCOME.to_owned(), unchanged: false };
             return Some(self.record(vec![change(replica, failed)]));
         }
-        let backup = Some(BackupSource { id: backup, created_at: None, volumes: volumes.clone() });
+        let backup = Some(BackupSource {
+            id: backup,
+            created_at: None,
+            volumes: volumes.clone(),
+            ..Default::default()
+        });
         let has_data = !volumes.is_empty();
         let work = VolumeWork::Restore(RestoreWork {
             service,
@@ -91,7 +96,7 @@ impl VolumePlanner {
             return Some(self.record(vec![change((service, slot), failed)]));
         }
         let unread = self.state.volumes().backups_of(service, slot).unread?;
-        let backup = Some(BackupSource { id: unread, created_at: None, volumes: Vec::new() });
+        let backup = Some(BackupSource { id: unread, ..Default::default() });
         let work = RestoreWork {
             service,
             slot,

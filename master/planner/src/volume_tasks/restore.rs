@@ -3,6 +3,8 @@
 //!
 //! Invariant: after a failure, a replica resumes only if its data is known to be unchanged.
 
+use std::collections::BTreeSet;
+
 use skein_common::{NodeId, instance::Slot, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
@@ -24,6 +26,7 @@ use super::{
         check_failover, check_move, check_read_only, check_replaceable, has_arrived, needs_own_restore,
         unclaimed_host_paths,
     },
+    restore_points::{self, Succession},
 };
 use crate::data_placement::keeps_replicas_together;
 
@@ -62,8 +65,10 @@ pub fn target_volumes(
         let count = backup.volumes.iter().filter(|one| anonymous_target(one).is_none()).count();
         let only = own.first().filter(|_| own.len() == 1 && count == 1);
         let earlier = service.kept.iter().rev().filter_map(|generation| state.spec(service.id, *generation));
-        let mut mounts =
-            earlier.filter(|_| backup.service == service.spec.name).flat_map(|spec| spec.data_mounts());
+        let earlier = earlier.filter(|_| backup.service == service.spec.name);
+        let source =
+            state.service_by_name(&backup.service).filter(|one| one.spec.stack() != service.spec.stack());
+        let mut mounts = earlier.chain(source.map(|one| &one.spec)).flat_map(|spec| spec.data_mounts());
         let origin = mounts.find(|one| {
             one.source == *name || HostPath::new(&backup.stack, one.source.as_ref()).name == *name
         });
@@ -245,6 +250,17 @@ impl VolumePlanner {
                  volumes. Find the copy with skein volume ls --node {node}, then delete it with skein volume rm"
             ));
         }
+        if let Some(source) = restore.backup.as_ref().filter(|_| task.adopts_copy()) {
+            let is_left = |name| {
+                let mut left = self.state.volumes().left_on(task.node);
+                left.any(|(_, copy)| Some(copy.at) == source.created_at && copy.sources.contains_key(name))
+            };
+            if !moves || !source.volumes.iter().all(is_left) {
+                return Err(format!(
+                    "the copy on {node} has changed since it was chosen: see skein volume backups {name}"
+                ));
+            }
+        }
         if moves {
             check_move(&self.state, task, restore)?;
         } else {
@@ -285,7 +301,11 @@ impl VolumePlanner {
             TaskStep::Queued => return self.start_restore(task, restore, backup),
             // The agent has restored nothing, because the path exists.
             TaskStep::Copying if snapshots.is_empty() => return self.start_restore(task, restore, backup),
-            TaskStep::Copying => return self.enter(task, TaskStep::Succeeded, Vec::new()),
+            TaskStep::Copying => {
+                let dismiss = VolumeEffect::RestoreDismissed { service: replica.0, slot: replica.1 };
+                let is_whole = !self.state.volumes().lacks_data(replica.0, replica.1);
+                return self.enter(task, TaskStep::Succeeded, Vec::from_iter(is_whole.then_some(dismiss)));
+            }
             TaskStep::Opening => return self.enter(task, TaskStep::Queued, Vec::new()),
             TaskStep::Saving => return self.enter(task, TaskStep::Loading, Vec::new()),
             TaskStep::Stopping if backup.volumes.is_empty() => {
@@ -300,7 +320,25 @@ impl VolumePlanner {
         let descends = backup.created_at.filter(|_| restore.path.is_empty());
         let descends = descends.max(self.state.volumes().backups_of(restore.service, restore.slot).last);
         effects.extend(descends.map(|at| change(replica, VolumeChange::BackedUp { at })));
+        let released = effects.iter().filter_map(|effect| match effect {
+            VolumeEffect::RestoreDismissed { service, slot } => Some((*service, *slot)),
+            _ => None,
+        });
+        let resumed = BTreeSet::from_iter(released.chain([replica]).filter(|_| restore.path.is_empty()));
+        let how = Succession::Restore { at: backup.created_at, is_foreign: backup.is_foreign };
+        effects.extend(resumed.into_iter().filter_map(|one| self.record_succession(one, task.node, how)));
         self.enter(task, step, effects)
+    }
+
+    /// The copy on a node is now in the repository, so the task starts over as the restore of a backup.
+    pub(super) fn use_upload(&self, task: &VolumeTask, saved: Option<&Snapshot>) -> Transition {
+        let mut next = task.clone();
+        if let VolumeWork::Restore(RestoreWork { backup: Some(source), .. })
+        | VolumeWork::Extract { backup: source, .. } = &mut next.work
+        {
+            (source.id, source.copy) = (saved.map(|one| one.id.clone()).unwrap_or_default(), None);
+        }
+        self.enter(&next, TaskStep::Queued, Vec::new())
     }
 
     /// The backup that the state records may be missing, for example after the repository's location has changed.
@@ -311,7 +349,8 @@ impl VolumePlanner {
         snapshots: &[Snapshot],
     ) -> Result<Transition, String> {
         let (state, replica) = (&*self.state, (restore.service, restore.slot));
-        let own = snapshots.iter().filter(|one| one.is_local(state) && one.is_of_replica(state, replica));
+        let points = restore_points::of_replica(state, replica, snapshots);
+        let own = points.iter().filter(|one| one.is_local(state));
         // The age of a backup from the future is unknown.
         let (latest, service) = choose(own.filter(|one| !state.is_in_future(one.created_at)), "", None)
             .zip(state.service(restore.service))

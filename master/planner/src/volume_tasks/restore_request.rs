@@ -10,13 +10,13 @@ use skein_common::{
     node::{Availability, Liveness, Node},
 };
 use skein_master_state::{
-    ClusterState,
+    ClusterState, FeatureLevel,
     authorization::{AuthorizationDenied, authorize_backup, authorize_restore},
     state::{
         Service,
         volumes::{anonymous_target, is_derived_name, is_host_path_name},
     },
-    storage::volume_tasks::RestoreWork,
+    storage::volume_tasks::{BackupSource, RestoreWork},
 };
 
 use super::{
@@ -49,7 +49,7 @@ impl Replica {
     }
 }
 
-/// Empty values select all of the latest backup that this cluster has made.
+/// Empty values select all of the latest restore point of this cluster.
 #[derive(Debug, Default)]
 pub struct RestoreRequest<'a> {
     pub backup_id: &'a str,
@@ -156,10 +156,12 @@ impl RestoreRequest<'_> {
             && is_in_place
             && !self.overwrite
             && !state.volumes().lacks_data(service, slot);
+        let is_foreign = backup.copy.is_some()
+            || (state.level() >= FeatureLevel::EIGHTH && !backup.is_of_replica(state, replica.key()));
         let work = RestoreWork {
             service,
             slot,
-            backup: Some(backup.source()),
+            backup: Some(BackupSource { is_foreign, ..backup.source() }),
             volumes,
             path,
             lost: None,

@@ -1,8 +1,9 @@
 //! Runs the real state machine, planner and volume tasks against models of machines and a repository. Leaders, agents
 //! and machines fail between any two steps, and a seed repeats a run exactly.
 //!
-//! See `machines` for the invariants on data, and `user` for the scenario.
+//! See `machines` for the invariants on data, `choices` for those on restore points, and `user` for the scenario.
 
+mod choices;
 mod machines;
 mod user;
 
@@ -12,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use skein_common::{ClusterId, NodeId, VolumeTaskId, random::SplitMix64, service::ServiceSpec};
+use skein_common::{ClusterId, NodeId, Timestamp, VolumeTaskId, random::SplitMix64, service::ServiceSpec};
 use skein_master_state::{
     CommandKind, FeatureLevel,
     storage::{
@@ -35,6 +36,7 @@ enum Safeguard {
     BootedMachinesAreFenced,
     NewVolumesAreNotSaved,
     RecoveriesCancelRestores,
+    OriginalsAreRestorePoints,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +46,7 @@ enum Violation {
     UsedPartialData,
     DeletedLastGoodBackup,
     RepeatedRestore,
+    RestoredOlderPoint,
     NeverResumed,
     RejectedTransition,
 }
@@ -58,6 +61,10 @@ struct Simulation {
     machines: BTreeMap<NodeId, Machine>,
     /// Oldest first, each with the lineage of its data.
     repository: Vec<(Snapshot, u64)>,
+    /// The copies on nodes that restores have uploaded, which are no backups of the replica.
+    uploads: Vec<(Snapshot, u64)>,
+    /// The machine with the original of the last move, and the time of its data.
+    original: Option<(NodeId, Timestamp)>,
     /// The lineages that the user wants to keep.
     wanted: BTreeSet<u64>,
     /// The leader's memory.
@@ -84,6 +91,8 @@ impl Simulation {
             spec,
             machines,
             repository,
+            uploads: Vec::new(),
+            original: None,
             wanted,
             calls,
             delayed,
@@ -177,6 +186,9 @@ impl Simulation {
         if !self.fault(8)
             && let Some(next) = self.planner().report(id, task.version, result)
         {
+            if task.work.source().is_none() {
+                self.check_choice(next.update.task.as_ref().and_then(|next| next.work.source()))?;
+            }
             self.commit(next)?;
         }
         Ok(true)
@@ -204,7 +216,9 @@ impl Simulation {
             VolumeEffect::Moved(moved) | VolumeEffect::MovedBack(moved) => Some(moved.to),
             _ => None,
         });
+        let original = self.original_after(&update);
         let is_accepted = self.cluster.apply(CommandKind::VolumeTask(update)).outcome.is_ok();
+        self.original = if is_accepted { original } else { self.original };
         if let Some(task) = task.filter(|_| is_accepted) {
             self.close_calls(|call| call.id == task.id)?;
             if let Some(node) = moved_to {
@@ -213,7 +227,7 @@ impl Simulation {
                 (&task.work, task.step),
                 (VolumeWork::Restore(_), TaskStep::Starting | TaskStep::Succeeded)
             ) {
-                self.supersede_other_copies(task.node, false);
+                self.supersede_other_copies(task.node, task.adopts_copy());
             }
         }
         Ok(is_accepted)
@@ -266,6 +280,7 @@ fn each_missing_safeguard_is_found() {
         (Safeguard::BootedMachinesAreFenced, Violation::TwoWriters),
         (Safeguard::NewVolumesAreNotSaved, Violation::DeletedLastGoodBackup),
         (Safeguard::RecoveriesCancelRestores, Violation::RepeatedRestore),
+        (Safeguard::OriginalsAreRestorePoints, Violation::RestoredOlderPoint),
     ] {
         let is_found = (0..SEEDS).any(|seed| Simulation::new(seed, Some(safeguard)).run() == Err(violation));
         assert!(is_found, "no seed shows {violation:?} without {safeguard:?}");

@@ -5,6 +5,7 @@ mod holders;
 mod lost_nodes;
 mod moves;
 mod origins;
+mod restore_points;
 mod retirement;
 mod stopping;
 mod uncovered_data;

@@ -13,6 +13,7 @@ use skein_common::{
 };
 use skein_master_consensus::store::{Member, MemberHealth, Role};
 use skein_master_planner::mirrors::condition;
+use skein_master_planner::volume_tasks::restore_points::best_copy_of;
 use skein_master_planner::{
     disruption::Purpose,
     orchestrator::{
@@ -101,6 +102,13 @@ pub fn service(state: &ClusterState, scope: &ReadScope, service: &Service) -> v1
         waits_for_dependencies: service.is_waiting(),
         client_address_warning: service.client_address_warning().unwrap_or_default().to_owned(),
         virtual_address: service.address.map(|address| address.to_string()).unwrap_or_default(),
+        copy: state.seal(service.spec.stack()).map(|seal| v1::SealedCopy {
+            source: seal.source.clone(),
+            purpose: seal.purpose.name().to_owned(),
+            expires_at: seal.expires_at.map(timestamp_to_wire),
+            paths: seal.paths.clone().into_iter().collect(),
+            node: seal.node.clone().unwrap_or_default(),
+        }),
         current_generations: state.current_generations(service).map(|generation| generation.0).collect(),
     }
 }
@@ -331,12 +339,22 @@ pub fn node_with_volumes(state: &ClusterState, one: &Node) -> v1::Node {
         holds_backups: state.backup_holders().any(|holder| holder.id == one.id),
         removal_obstacle: removal_obstacle(state, one).unwrap_or_default(),
         local_volumes: state.volumes().pinned_to(one.id).into_iter().flat_map(wire).collect(),
-        data: state.volumes().data_on(one.id, state.time()).into_iter().map(node_data).collect(),
+        data: state
+            .volumes()
+            .data_on(one.id, state.time())
+            .into_iter()
+            .map(|data| node_data(state, one, data))
+            .collect(),
         ..node(state, one)
     }
 }
 
-fn node_data(NodeData { kind, source, owner, need }: NodeData) -> v1::NodeData {
+fn node_data(
+    state: &ClusterState,
+    node: &Node,
+    NodeData { kind, source, owner, need }: NodeData,
+) -> v1::NodeData {
+    let best_copy = need == DataNeed::LeftBehind && best_copy_of(state, node.id, &source).is_some();
     let kind = match kind {
         DataKind::Volume => v1::DataKind::Volume,
         DataKind::AnonymousVolume => v1::DataKind::AnonymousVolume,
@@ -350,7 +368,7 @@ fn node_data(NodeData { kind, source, owner, need }: NodeData) -> v1::NodeData {
         DataNeed::Removed => v1::DataNeed::Removed,
         DataNeed::LeftBehind => v1::DataNeed::LeftBehind,
     };
-    v1::NodeData { kind: kind.into(), source, owner, need: need.into() }
+    v1::NodeData { kind: kind.into(), source, owner, need: need.into(), best_copy }
 }
 
 #[must_use]

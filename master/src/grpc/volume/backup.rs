@@ -11,13 +11,15 @@ use skein_proto::v1::{
 
 use super::{
     VolumeResponseStream, read,
-    replica::{BackupSelector, authorize_replicas, replicas, resolve_backup_target, resolve_target},
+    replica::{
+        BackupSelector, authorize_replicas, node_copies, replicas, resolve_backup_target, resolve_target,
+    },
     required, respond,
 };
 use crate::{
     leadership::LeaderServices,
     status::CallError,
-    volumes::{VolumeError, snapshot},
+    volumes::{VolumeError, copy_to_wire, snapshot},
 };
 
 /// Backs up the replicas one at a time.
@@ -88,7 +90,9 @@ pub(super) async fn list(
     let warnings = slots.filter_map(|replica| unrestored(&state, replica, &snapshots)).collect();
     backups.retain(|backup| request.all_clusters || snapshot(backup).is_local(&state));
     let other_clusters_backups = u32::try_from(snapshots.len() - backups.len()).unwrap_or(u32::MAX);
-    Ok(v1::ListVolumeBackupsResponse { backups, warnings, other_clusters_backups })
+    let copies = if request.with_copies { node_copies(leader, &state, &selector).await } else { Vec::new() };
+    let copies = copies.iter().map(copy_to_wire).collect();
+    Ok(v1::ListVolumeBackupsResponse { backups, copies, warnings, other_clusters_backups })
 }
 
 pub(super) async fn verify(

@@ -9,7 +9,7 @@ use skein_master_planner::{
     default_backups::explain_gap,
     mirrors::condition::{self, MirrorCondition},
     volume_backups::protection::{backup_copies, protection_on},
-    volume_tasks::VolumePlanner,
+    volume_tasks::{VolumePlanner, restore_points::best_copy_of},
 };
 use skein_master_state::{
     ClusterState,
@@ -91,7 +91,8 @@ fn describe(
         let need = if volume.left_behind || mirror.is_some_and(|mirror| mirror.record.primary != node) {
             Some(DataNeed::LeftBehind)
         } else {
-            uses.clone().map(|one| one.need).min()
+            let is_left = state.volumes().left_on(node).any(|(source, _)| *source == volume.name);
+            uses.clone().map(|one| one.need).min().or(is_left.then_some(DataNeed::LeftBehind))
         };
         let is_retired = |mirror: &Mirror| {
             mirror.definition.directories().any(|(shown, name)| shown == volume.name && shown != *name)
@@ -117,6 +118,10 @@ fn describe(
             replicas,
             unused,
             left_behind,
+            best_copy_of: left_behind
+                .then(|| best_copy_of(&planner.state, node, &volume.name))
+                .flatten()
+                .unwrap_or_default(),
             split: false,
             last_backup_at: last.map(timestamp_to_wire),
             name: volume.name,

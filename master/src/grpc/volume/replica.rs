@@ -52,6 +52,27 @@ impl BackupSelector {
     }
 }
 
+/// The restore points on nodes that the selector admits.
+pub(super) async fn node_copies(
+    leader: &LeaderServices,
+    state: &ClusterState,
+    selector: &BackupSelector,
+) -> Vec<Snapshot> {
+    let services =
+        state.services().filter(|one| selector.service.is_empty() || one.spec.name == selector.service);
+    let replicas =
+        services.flat_map(|one| state.volumes().known_slots(one.id).into_iter().map(|slot| (one.id, slot)));
+    let replicas = Vec::from_iter(replicas.filter(|(id, slot)| {
+        state.service(*id).is_some_and(|one| {
+            !(state.volumes().data_records(one, *slot).is_empty()
+                && state.volumes().left_copies(one, *slot).is_empty())
+        })
+    }));
+    let mut points = leader.volumes.node_copies(state, &replicas).await;
+    points.retain(|one| selector.slot.is_none_or(|slot| slot == one.slot) && selector.admits(state, one));
+    points
+}
+
 /// Whether the backup belongs to a stack whose backups the caller may see.
 pub(super) fn is_accessible(state: &ClusterState, backup: &Snapshot) -> bool {
     confined_stacks().is_none_or(|is_own| {

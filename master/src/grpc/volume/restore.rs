@@ -10,6 +10,7 @@ use skein_master_planner::{
     volume_tasks::{
         catalog::Snapshot,
         coverage::omissions,
+        restore_points::newer_original,
         restore_request::{RestoreError, RestoreRequest, check_node},
     },
 };
@@ -26,14 +27,16 @@ use skein_proto::{
 
 use super::{
     VolumeResponseStream, check_volume_name, invalid, read,
-    replica::{BackupSelector, Replica, authorize_replicas, deployer, replica, resolve_backup_target},
+    replica::{
+        BackupSelector, Replica, authorize_replicas, deployer, node_copies, replica, resolve_backup_target,
+    },
     required, respond,
 };
 use crate::{
     current_call,
     leadership::LeaderServices,
     status::CallError,
-    volumes::{BEFORE_RESTORE, TaskOutcome, VolumeError, snapshot},
+    volumes::{BEFORE_RESTORE, TaskOutcome, VolumeError, copy_to_wire, snapshot},
 };
 
 const MAX_PATH: usize = 4096;
@@ -223,17 +226,32 @@ async fn select(
         "" => (replica.map_or(&request.replica, |one| &one.name).clone(), replica),
         other => (other.to_owned(), None),
     };
-    let selector = BackupSelector::parse(state, &name);
+    let mut selector = BackupSelector::parse(state, &name);
     if selector.service.is_empty() {
         return Err(VolumeError::NoBackup { name }.into());
     }
-    let listed = leader.volumes.list(&selector.service, selector.slot.or(Some(1)), Some(node)).await?;
+    selector.slot = selector.slot.or(Some(1));
+    let copies = node_copies(leader, state, &selector).await;
+    // Without the repository, only the state can tell that no backup is newer.
+    let is_decided = match request.backup_id.as_str() {
+        "" => owner
+            .filter(|_| request.at.is_none())
+            .and_then(|owner| newer_original(state, owner.key()))
+            .is_some_and(|one| {
+                one.obstacle.is_none() || state.settings().config.volume_backups.location.is_none()
+            }),
+        id => copies.iter().any(|one| one.id.starts_with(id)),
+    };
+    let listed = match leader.volumes.list(&selector.service, selector.slot, Some(node)).await {
+        Err(_) if is_decided => Vec::new(),
+        listed => listed?,
+    };
     let is_eligible = |one: &Snapshot| {
         selector.admits(state, one) && owner.is_none_or(|owner| one.is_of_replica(state, owner.key()))
     };
-    let found: Vec<_> = listed.iter().map(snapshot).filter(is_eligible).collect();
+    let found: Vec<_> = listed.iter().map(snapshot).chain(copies).filter(is_eligible).collect();
     let backup = decode(request)?.select(state, name, &found, replica.is_some())?;
-    Ok((listed.into_iter().find(|one| one.id == backup.id).unwrap_or_default(), backup))
+    Ok((listed.into_iter().find(|one| one.id == backup.id).unwrap_or_else(|| copy_to_wire(&backup)), backup))
 }
 
 /// Returns the task that restores into new volumes.

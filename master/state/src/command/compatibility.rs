@@ -38,12 +38,16 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         CommandKind::RunOneOff { id: _, run: _, one_off } => {
             one_off.spec.as_ref().map_or(FeatureLevel::FLOOR, |spec| level_of_spec(spec))
         }
+        CommandKind::DeployStack(deploy) if !deploy.info.commit.is_empty() => FeatureLevel::EIGHTH,
         CommandKind::DeployStack(deploy) => {
             deploy.services.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FLOOR, Ord::max)
         }
         CommandKind::VolumeTask(VolumeUpdate { sequence: _, task, effects }) => {
             let work = task.iter().map(|task| level_of_work(&task.work));
             effects.iter().map(level_of_effect).chain(work).fold(FeatureLevel::FLOOR, Ord::max)
+        }
+        CommandKind::ConfigureCluster { config, .. } if config.volume_backups.drill.is_some() => {
+            FeatureLevel::EIGHTH
         }
         CommandKind::Plan(plan) => level_of_plan(plan),
         CommandKind::AbandonNode { id: _, expected: _ }
@@ -109,6 +113,7 @@ fn level_of_plan(plan: &Plan) -> FeatureLevel {
 const fn level_of_work(work: &VolumeWork) -> FeatureLevel {
     match work {
         VolumeWork::Restore(restore) if restore.saves_first => FeatureLevel::EIGHTH,
+        _ if matches!(work.source(), Some(source) if source.is_foreign) => FeatureLevel::EIGHTH,
         VolumeWork::Move(work) if !work.awaited.is_empty() => FeatureLevel::EIGHTH,
         _ => FeatureLevel::FLOOR,
     }
@@ -116,9 +121,16 @@ const fn level_of_work(work: &VolumeWork) -> FeatureLevel {
 
 fn level_of_effect(effect: &VolumeEffect) -> FeatureLevel {
     match effect {
-        VolumeEffect::Restored(_) | VolumeEffect::MovedBack(_) => FeatureLevel::EIGHTH,
+        VolumeEffect::Continued { .. } | VolumeEffect::Restored(_) | VolumeEffect::MovedBack(_) => {
+            FeatureLevel::EIGHTH
+        }
         VolumeEffect::Saved { backup, .. } if !backup.unwritten.is_empty() => FeatureLevel::EIGHTH,
         VolumeEffect::LeaveTraffic(_) | VolumeEffect::NodeRetired(_) => FeatureLevel::EIGHTH,
+        VolumeEffect::Switch { services: _, runs: _ } => FeatureLevel::EIGHTH,
+        VolumeEffect::DeployCopy(_) | VolumeEffect::RemoveCopy(_) | VolumeEffect::Drilled(..) => {
+            FeatureLevel::EIGHTH
+        }
+        VolumeEffect::Seal(_) | VolumeEffect::Unseal(_) => FeatureLevel::EIGHTH,
         VolumeEffect::Operation(operation) => level_of_operation(operation),
         VolumeEffect::Availability { node: _, availability: _, within: _ }
         | VolumeEffect::Converted(_, _)
@@ -147,7 +159,10 @@ const fn level_of_operation(operation: &Operation) -> FeatureLevel {
         finished_at: _,
     } = operation;
     match (kind, deployer) {
-        (OperationKind::RetireNode(_), _) | (_, Some(_)) => FeatureLevel::EIGHTH,
+        (OperationKind::BackUpStack(_) | OperationKind::RestoreStack, _) => FeatureLevel::EIGHTH,
+        (OperationKind::RetireNode(_) | OperationKind::CopyStack(_), _) | (_, Some(_)) => {
+            FeatureLevel::EIGHTH
+        }
         (OperationKind::RestoreNode(_) | OperationKind::MoveData | OperationKind::DrainNode(_), None) => {
             FeatureLevel::FLOOR
         }
@@ -172,5 +187,6 @@ fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     } = container;
     let ignores_traffic = spec.rollback.iter().chain([&spec.update]).any(|policy| policy.ignores_traffic);
     let is_unpaused = *spec.backup_method() == BackupMethod::Unpaused;
-    if is_unpaused || ignores_traffic { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
+    let serves_copies = spec.networking.needs_internet || spec.backup.as_ref().is_some_and(|one| !one.check.is_empty());
+    if serves_copies || is_unpaused || ignores_traffic { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
 }

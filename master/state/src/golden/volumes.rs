@@ -87,7 +87,8 @@ fn a_state_loads() {
 
 fn task_updates(service: ServiceId, node: NodeId) -> Vec<CommandKind> {
     let (slot, text) = (Slot::Number(1), || "data".to_owned());
-    let backup = || BackupSource { id: text(), created_at: Some(EPOCH), volumes: vec![text()] };
+    let backup =
+        || BackupSource { id: text(), created_at: Some(EPOCH), volumes: vec![text()], ..Default::default() };
     let works = [
         VolumeWork::Backup { service, slot, fresh_start: true, omits_host_paths: false },
         VolumeWork::Restore(RestoreWork {
@@ -162,7 +163,12 @@ fn operations_load() {
     use OperationState::{Canceled, Failed, Running, Skipped, Succeeded, Waiting};
     let mut cluster = Cluster::unformed(1);
     let (service, node, text) = (ServiceId::from_random(31), cluster.node("n1"), || "text".to_owned());
-    let backup = Some(BackupSource { id: text(), created_at: Some(EPOCH), volumes: vec![text()] });
+    let backup = Some(BackupSource {
+        id: text(),
+        created_at: Some(EPOCH),
+        volumes: vec![text()],
+        ..Default::default()
+    });
     let step = |state| OperationStep {
         target: text(),
         work: StepWork::Restore { service, slot: Slot::Number(1), backup: backup.clone() },
@@ -173,6 +179,7 @@ fn operations_load() {
         message: text(),
         notes: vec![text()],
         started_at: None,
+        log: Vec::new(),
     };
     let operation = Operation {
         id: OperationId::from_random(1),

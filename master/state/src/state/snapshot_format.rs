@@ -28,8 +28,10 @@ use crate::{
     feature_level::FeatureLevel,
     owners::{NameKind, Owner},
     scaling::sizing::{NodePressure, ServiceSizing},
+    seal::Seal,
     storage::{
-        mirrors::Mirror, operations::Operation, volume_backups::ReplicaBackups, volume_tasks::VolumeTask,
+        copies::StackDrills, mirrors::Mirror, operations::Operation, volume_backups::ReplicaBackups,
+        volume_tasks::VolumeTask,
     },
     workloads::{
         deployments::Deployment,
@@ -103,6 +105,8 @@ pub(super) struct Stored {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     operations: Vec<Arc<Operation>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    drills: Vec<(String, Arc<StackDrills>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     data: Vec<(DataOwner, Vec<DataRecord>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pulled_images: Vec<((String, String), String)>,
@@ -110,6 +114,8 @@ pub(super) struct Stored {
     released_volumes: Vec<((NodeId, String), VolumeRelease)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removed_mounts: Vec<(String, Vec<Mount>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    left_copies: Vec<(DataOwner, Vec<super::volumes::LeftCopy>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     deployments: Vec<Arc<Deployment>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -122,6 +128,8 @@ pub(super) struct Stored {
     removals: Vec<(String, StackRemoval)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     mirrors: Vec<Arc<Mirror>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    seals: Vec<Arc<Seal>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -171,6 +179,7 @@ impl From<ClusterState> for Stored {
             owners: state.retained_owners.0.into_iter().collect(),
             level: state.level,
             data: volumes.data,
+            left_copies: volumes.left_copies,
             pulled_images: state.pulled_images.into_iter().collect(),
             released_volumes: volumes.released_volumes,
             removed_mounts: volumes.removed_mounts,
@@ -179,11 +188,13 @@ impl From<ClusterState> for Stored {
             handovers: state.handovers.into_iter().collect(),
             completed_versions: state.completed_versions.into_iter().collect(),
             removed_images: state.removed_images.into_iter().collect(),
+            seals: state.seals.values().cloned().collect(),
             removals: state.removals.into_iter().collect(),
             backups: volumes.backups,
             retained_volumes: volumes.retained_volumes,
             volume_tasks: state.volume_tasks.all().cloned().collect(),
             operations: state.volume_tasks.operations.values().cloned().collect(),
+            drills: state.volume_tasks.drills.into_iter().collect(),
             volume_sequence: Some(state.volume_tasks.sequence).filter(|sequence| *sequence > 0),
         }
     }
@@ -211,6 +222,7 @@ impl From<Stored> for ClusterState {
                 backups: stored.backups,
                 retained_volumes: stored.retained_volumes,
                 data: stored.data,
+                left_copies: stored.left_copies,
                 released_volumes: stored.released_volumes,
                 removed_mounts: stored.removed_mounts,
                 mirrors: stored.mirrors,
@@ -238,8 +250,10 @@ impl From<Stored> for ClusterState {
         state.completed_versions.extend(stored.completed_versions);
         state.removed_images.extend(stored.removed_images);
         state.removals.extend(stored.removals);
+        state.seals.extend(stored.seals.into_iter().map(|seal| (seal.stack.clone(), seal)));
         state.volume_tasks.tasks.extend(stored.volume_tasks.into_iter().map(|task| (task.id, task)));
         state.volume_tasks.operations.extend(stored.operations.into_iter().map(|one| (one.id, one)));
+        state.volume_tasks.drills.extend(stored.drills);
         state.volume_tasks.sequence = stored.volume_sequence.unwrap_or_default();
         let demand = stored.demand.into_iter();
         state.demand.extend(demand.map(|(service, demand)| ((service, demand.metric.clone()), demand)));

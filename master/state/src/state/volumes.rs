@@ -10,6 +10,7 @@
 //! | Who uses a volume of a node, and when was it saved? | `on_node` |
 //! | Which data, including host paths, would be lost with a node? | `records` |
 //! | What does a volume keep when its service is removed? | `identity` |
+//! | What has a replica left on its previous nodes, and when? | `left_copies` |
 //! | When does an anonymous volume expire? | `releases` |
 //! | Where is a project's home, and which paths does it have? | `project_homes` |
 //! | Which policy backs up a service, and which of its replicas? | `backup_policy` |
@@ -25,6 +26,7 @@ mod backup_gaps;
 mod backup_pause;
 mod backup_policy;
 mod identity;
+mod left_copies;
 mod location;
 mod mirrors;
 mod on_node;
@@ -43,6 +45,7 @@ use skein_common::{NodeId, ServiceId, instance::Slot, service::Mount};
 pub use self::{
     backup_contents::{HostPath, anonymous_name, anonymous_target, is_derived_name, is_host_path_name},
     identity::VolumeRecord,
+    left_copies::LeftCopy,
     location::{DataLocation, LocationQuery, LocationReason},
     mirrors::reservation,
     on_node::NodeVolumes,
@@ -71,6 +74,7 @@ pub(crate) struct VolumeStore {
     retained_volumes: OrdSet<VolumeRecord>,
     /// Where replicas have stored data. Empty without `ReplayRule::DataRecords`.
     data: OrdMap<DataOwner, Vec<DataRecord>>,
+    left_copies: OrdMap<DataOwner, Vec<LeftCopy>>,
     /// When each anonymous volume was released. Empty without `ReplayRule::VolumeRelease`, like `removed_mounts`.
     released_volumes: OrdMap<(NodeId, String), VolumeRelease>,
     /// By the name of the service.
@@ -85,6 +89,7 @@ pub(super) struct VolumeLists {
     pub backups: Vec<(ServiceId, Slot, Arc<ReplicaBackups>)>,
     pub retained_volumes: Vec<VolumeRecord>,
     pub data: Vec<(DataOwner, Vec<DataRecord>)>,
+    pub left_copies: Vec<(DataOwner, Vec<LeftCopy>)>,
     pub released_volumes: Vec<((NodeId, String), VolumeRelease)>,
     pub removed_mounts: Vec<(String, Vec<Mount>)>,
     pub mirrors: Vec<Arc<Mirror>>,
@@ -107,6 +112,12 @@ impl<'a> VolumeIndex<'a> {
 }
 
 impl VolumeStore {
+    /// The names and paths of all data that has a record.
+    pub(crate) fn known_sources(&self) -> impl Iterator<Item = &str> {
+        let retained = self.retained_volumes.iter().map(|one| one.volume.as_str());
+        retained.chain(self.data.values().flatten().map(|one| one.source.as_str()))
+    }
+
     /// Takes the nodes and backups of the selected services' replicas from `all`.
     pub(crate) fn copy_replicas(&mut self, all: &Self, is_own: impl Fn(&ServiceId) -> bool) {
         let pins = all.pins.iter().filter(|((id, _), _)| is_own(id));
@@ -128,6 +139,7 @@ impl VolumeStore {
         Self {
             data: data.map(|(owner, records)| (owner.clone(), records.clone())).collect(),
             retained_volumes: retained.cloned().collect(),
+            left_copies: all.left_copies.clone().into_iter().filter(|((name, _), _)| is_own(name)).collect(),
             ..self
         }
     }
@@ -143,6 +155,7 @@ impl VolumeStore {
             backups: self.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
             retained_volumes: self.retained_volumes.iter().cloned().collect(),
             data: self.data.into_iter().collect(),
+            left_copies: self.left_copies.into_iter().collect(),
             released_volumes: self.released_volumes.into_iter().collect(),
             removed_mounts: self.removed_mounts.into_iter().collect(),
             mirrors: self.mirrors.values().cloned().collect(),
@@ -155,6 +168,7 @@ impl VolumeStore {
             backups: lists.backups.into_iter().map(|(id, slot, known)| ((id, slot), known)).collect(),
             retained_volumes: lists.retained_volumes.into_iter().collect(),
             data: lists.data.into_iter().collect(),
+            left_copies: lists.left_copies.into_iter().collect(),
             released_volumes: lists.released_volumes.into_iter().collect(),
             removed_mounts: lists.removed_mounts.into_iter().collect(),
             mirrors: lists.mirrors.into_iter().map(|one| (one.name.clone(), one)).collect(),

@@ -4,7 +4,11 @@
 //!
 //! See `master/planner` for when a backup is due, and `volumes` in the `master` crate for how one is taken.
 
-use std::{collections::BTreeSet, fmt, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
@@ -27,6 +31,9 @@ pub struct ReplicaBackups {
     /// See [`Self::latest`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub saved: Option<SavedBackup>,
+    /// When a move, or a restore of other data, has made a backup due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unsaved_since: Option<Timestamp>,
     /// The failures since then.
     pub failure: Option<BackupFailure>,
     /// The restores that failed since then.
@@ -84,13 +91,27 @@ impl ReplicaBackups {
     }
 }
 
-/// The backup that a task reads.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The restore point that a task reads.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupSource {
     pub id: String,
     pub created_at: Option<Timestamp>,
     /// Empty if the backup is the output of a command.
     pub volumes: Vec<String>,
+    /// Set while the data is on a node instead of in the repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<NodeCopy>,
+    /// It is not among the backups of the replica that receives it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_foreign: bool,
+}
+
+/// Volumes on a node that no replica uses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCopy {
+    pub node: NodeId,
+    /// The name of each volume or the path on the node, by its name in a backup.
+    pub sources: BTreeMap<String, String>,
 }
 
 /// Consecutive failures of backups or restores.

@@ -14,14 +14,17 @@ use skein_common::{
     node::Availability,
 };
 
+use crate::state::volumes::LeftCopy;
 pub use crate::storage::volume_backups::BackupSource;
 use crate::storage::{
     backup_holders::BackupHolders,
+    copies::StackDrills,
     data_locations::{FoundData, VolumeMove},
     mirrors::Conversion,
-    operations::Operation,
+    operations::{BackupCause, Operation, OperationKind},
     volume_backups::{SavedBackup, VolumeCommand},
 };
+use crate::workloads::deployments::DeployStack;
 
 /// The number of finished backups, restores and copies that are kept.
 const HISTORY: usize = 100;
@@ -247,6 +250,21 @@ impl VolumeTask {
     pub fn is_active(&self) -> bool {
         self.step < TaskStep::Succeeded
     }
+
+    /// Whether it is a restore whose data is already in the volumes that it would write.
+    #[must_use]
+    pub fn adopts_copy(&self) -> bool {
+        let VolumeWork::Restore(RestoreWork { backup: Some(backup), volumes, path, .. }) = &self.work else {
+            return false;
+        };
+        backup.copy.as_ref().filter(|copy| copy.node == self.node && path.is_empty()).is_some_and(|copy| {
+            backup.volumes.iter().zip(volumes).all(|(name, target)| {
+                copy.sources
+                    .get(name)
+                    .is_some_and(|source| source == target || (source.starts_with('/') && name == target))
+            })
+        })
+    }
 }
 
 /// One atomic transition.
@@ -286,6 +304,14 @@ pub enum VolumeEffect {
     },
     /// Follows `VolumeChange::Release`: the replica continues with these anonymous volumes and host paths.
     Restored(Vec<FoundData>),
+    /// The replica continues after a move or a restore. Replaces the list of what it has left on other nodes.
+    Continued {
+        service: ServiceId,
+        slot: Slot,
+        copies: Vec<LeftCopy>,
+        /// Its backups lack the data with which it continues.
+        is_unsaved: bool,
+    },
     Replicated(BackupHolders),
     VolumeDeleted {
         node: NodeId,
@@ -307,6 +333,20 @@ pub enum VolumeEffect {
     LeaveTraffic(NodeId),
     /// Removes a node even though it is up. The update is rejected unless the node is vacant.
     NodeRetired(NodeId),
+    /// Reserves the name of a sealed copy, or changes its expiry.
+    Seal(Arc<crate::seal::Seal>),
+    /// Frees the name of a copy whose volumes are deleted. It has no effect while the copy has services.
+    Unseal(String),
+    /// Starts or stops services as a user would. A service whose start would be rejected stays stopped.
+    Switch {
+        services: Vec<ServiceId>,
+        runs: bool,
+    },
+    /// The update is rejected unless the stack is sealed.
+    DeployCopy(Arc<DeployStack>),
+    /// Removes the services, configs and secrets of the stack, if it is sealed.
+    RemoveCopy(String),
+    Drilled(String, Arc<StackDrills>),
 }
 
 /// The active tasks and operations, and a bounded history.
@@ -316,6 +356,8 @@ pub struct VolumeTasks {
     pub sequence: u64,
     pub(crate) tasks: OrdMap<VolumeTaskId, Arc<VolumeTask>>,
     pub(crate) operations: OrdMap<OperationId, Arc<Operation>>,
+    /// By stack. That of a removed stack stays until the next drill of any stack.
+    pub(crate) drills: OrdMap<String, Arc<StackDrills>>,
 }
 
 impl VolumeTasks {
@@ -373,7 +415,21 @@ impl VolumeTasks {
         self.operations().filter(|operation| operation.is_active())
     }
 
+    #[must_use]
+    pub fn drills_of(&self, stack: &str) -> Option<&StackDrills> {
+        self.drills.get(stack).map(|drills| &**drills)
+    }
+
+    pub fn drills(&self) -> impl Iterator<Item = (&String, &Arc<StackDrills>)> {
+        self.drills.iter()
+    }
+
     pub(crate) fn put_operation(&mut self, operation: Arc<Operation>) {
+        // These would soon displace all others from the history.
+        if !operation.is_active() && operation.kind == OperationKind::BackUpStack(BackupCause::Schedule) {
+            self.operations.remove(&operation.id);
+            return;
+        }
         if !operation.is_active() {
             let mut finished: Vec<_> =
                 self.operations().filter_map(|old| Some((old.finished_at?, old.id))).collect();

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use clap_complete::ArgValueCompleter;
 use futures_util::future::try_join_all;
 use skein_output::{node::name, text::printable};
-use skein_proto::v1::{DataKind, DataNeed, Node};
+use skein_proto::v1::{DataKind, DataNeed, Node, RemoveVolumeRequest};
 
 use crate::{app::App, completion, failure::Failure};
 
@@ -24,11 +24,14 @@ pub struct PruneArgs {
     pub yes: bool,
 }
 
-/// Each volume with its last user. Any other use, such as a mount by name, keeps it.
+/// Each volume with its last user. Any other use, such as a mount by name, keeps it, and so does being the
+/// best surviving copy.
 fn leftovers(node: &Node) -> impl Iterator<Item = (&str, &str)> {
     let is_left = |source: &str| {
         let mut uses = node.data.iter().filter(|one| one.source == source);
-        uses.all(|one| (one.kind(), one.need()) == (DataKind::AnonymousVolume, DataNeed::LeftBehind))
+        uses.all(|one| {
+            !one.best_copy && (one.kind(), one.need()) == (DataKind::AnonymousVolume, DataNeed::LeftBehind)
+        })
     };
     node.data
         .iter()
@@ -63,7 +66,15 @@ pub(super) async fn run(app: &App, args: PruneArgs) -> Result<(), Failure> {
     // A node that is down must not keep the others from being pruned.
     let mut result = Ok(());
     for (node, (volume, _)) in found {
-        match app.api.remove_volume(node, volume, false).await {
+        match app
+            .api
+            .remove_volume(RemoveVolumeRequest {
+                node: node.to_owned(),
+                name: volume.to_owned(),
+                ..Default::default()
+            })
+            .await
+        {
             Ok(_) => app.report(&format!("{volume} removed from {node}\n"))?,
             Err(failure) => result = result.and(Err(failure)),
         }
@@ -81,6 +92,7 @@ mod tests {
     fn only_anonymous_volumes_without_another_use_are_pruned() {
         let data = [
             ("old", DataKind::AnonymousVolume, DataNeed::LeftBehind),
+            ("last", DataKind::AnonymousVolume, DataNeed::LeftBehind),
             ("stopped", DataKind::AnonymousVolume, DataNeed::Stopped),
             ("named", DataKind::Volume, DataNeed::LeftBehind),
             ("rescued", DataKind::AnonymousVolume, DataNeed::LeftBehind),
@@ -91,6 +103,7 @@ mod tests {
             kind: kind.into(),
             need: need.into(),
             owner: "db.1".to_owned(),
+            best_copy: source == "last",
         });
         let node = Node { data: data.into(), ..Node::default() };
         assert_eq!(Vec::from_iter(leftovers(&node)), [("old", "db.1")]);

@@ -1,7 +1,7 @@
 //! `skein volume restore`: restores one replica, or all replicas of a lost node.
 
 mod loss;
-mod node;
+pub mod node;
 
 use std::time::SystemTime;
 
@@ -14,6 +14,9 @@ use super::{ProgressMeter, ended_early};
 use crate::{app::App, completion, failure::Failure, time_argument};
 
 /// Restore a replica's volumes from a backup, on the same node or another node
+///
+/// If a move has left an original that is newer than the latest backup, that
+/// is restored instead; skein volume backups lists both.
 ///
 /// The replica is stopped during the restore, unless --path names something
 /// that is missing. The previous contents of the volumes are kept on the
@@ -45,7 +48,7 @@ pub struct RestoreArgs {
     /// Use the latest backup as of a UTC timestamp (2026-01-31T12:00:00Z) or a relative time (2h)
     #[arg(long, value_name = "TIME", value_parser = time_argument::utc)]
     pub at: Option<SystemTime>,
-    /// Use the backup with this ID or ID prefix
+    /// Use the restore point with this ID or ID prefix
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     pub backup: Option<String>,
     /// Use a backup of another replica
@@ -125,8 +128,11 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
                     Some(part) => format!("; only {part} returns to its state of {age} ago"),
                     None => format!(", without the writes of the last {age}"),
                 };
-                app.terminal
-                    .note(&format!("restoring {name} from backup {} taken at {at}{loss}", short_id(&backup)));
+                let point = match backup.node_volumes.as_slice() {
+                    [] => format!("backup {} taken at {at}", short_id(&backup)),
+                    volumes => format!("{} on {}, as of {at}", volumes.join(", "), backup.node),
+                };
+                app.terminal.note(&format!("restoring {name} from {point}{loss}"));
                 if args.to.is_some() && args.into.is_none() {
                     app.terminal.note(
                         "Later writes are not included. To leave a healthy node, use skein volume move.",

@@ -11,7 +11,7 @@ use skein_output::{instance, service::name};
 use skein_proto::v1::{self, Instance, exec_start::ConnectTo};
 use tokio::{io::empty, time::sleep};
 
-use super::{deploy, format, orphans, ps};
+use super::{deploy, format, job_files, orphans, ps};
 use crate::{
     app::App,
     command::containers::{
@@ -74,6 +74,8 @@ pub struct AttachArgs {
 }
 
 /// Copy files or directories between containers and this machine
+///
+/// Of a scheduled job, it reaches the files in the volumes and mounted paths, also between runs.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein compose cp db:/tmp/dump.sql .")]
 pub struct CpArgs {
@@ -244,6 +246,23 @@ pub async fn create_missing(app: &App, project: &Project, service: &v1::Service)
 }
 
 pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failure> {
+    if let Some(key) = args.service(app)
+        && let Some(job) =
+            project.existing(app, &[key.to_owned()]).await?.pop().filter(|one| one.schedule.is_some())
+    {
+        if matches!(CopyLocation::parse(&args.destination), CopyLocation::Container { .. }) {
+            job_files::check_has_run(app, project, &job).await?;
+        }
+        let copy = async |instance: &str| {
+            let [source, destination] =
+                [&args.source, &args.destination].map(|text| match CopyLocation::parse(text) {
+                    CopyLocation::Container { path, .. } => format!("{instance}:{path}"),
+                    CopyLocation::Local(_) | CopyLocation::Standard => text.clone(),
+                });
+            cp::run(app, cp::CpArgs { source, destination, options: args.options }).await
+        };
+        return Box::pin(job_files::with_container(app, &job, copy)).await;
+    }
     let locations = async |text: &str, most: usize| match CopyLocation::parse(text) {
         CopyLocation::Container { target, path } => {
             for service in &project.existing(app, &[target.to_owned()]).await? {

@@ -1,7 +1,11 @@
 //! A project does not start without data that the records do not show, or that has another name.
 
 use skein_common::{instance::ObservedVolume, service::STACK_LABEL};
-use skein_master_state::workloads::lifecycle::{StackAction, StackCommand, StartOptions};
+use skein_master_state::{
+    state::volumes::LeftCopy,
+    storage::volume_tasks::{VolumeEffect, VolumeUpdate},
+    workloads::lifecycle::{StackAction, StackCommand, StartOptions},
+};
 
 use super::*;
 use crate::volume_tasks::removal::belongs_to_others;
@@ -73,6 +77,30 @@ fn a_running_service_is_not_redeployed_next_to_an_unknown_volume() {
     site.put("n1", "rows", true);
     site.rejects(project("db", &["rows"]), "n1 has other data under that name");
     site.runs_on(on("n2", project("db", &["rows"])), "n2");
+}
+
+#[test]
+fn the_volume_of_a_lost_machine_that_joins_again_does_not_block_a_deployment() {
+    let mut site = SurveyedCluster::with_data(&[("n2", "rows")]);
+    let service = site.runs_on(project("db", &["rows"]), "n2");
+    let lost = LeftCopy {
+        node: NodeId::from_random(7),
+        node_name: "n1".to_owned(),
+        at: site.cluster.now,
+        sources: [("rows".to_owned(), "rows".to_owned())].into(),
+        is_original: false,
+        is_new: false,
+        successor: site.cluster.node("n2"),
+    };
+    let effects = vec![VolumeEffect::Continued {
+        service,
+        slot: skein_common::instance::Slot::Number(1),
+        copies: vec![lost],
+        is_unsaved: false,
+    }];
+    site.cluster.accept(CommandKind::VolumeTask(VolumeUpdate { effects, ..VolumeUpdate::default() }));
+    site.put("n1", "rows", true);
+    site.runs_on(project("db", &["rows"]), "n2");
 }
 
 #[test]

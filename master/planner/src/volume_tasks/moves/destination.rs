@@ -219,6 +219,7 @@ impl VolumePlanner {
         };
         work.conversion.is_some()
             || work.replicas.iter().any(is_stale)
+            || work.volumes.iter().all(|name| volumes.left_on(task.node).any(|(source, _)| source == name))
             || work.volumes.iter().all(is_anonymous)
     }
 }

@@ -23,6 +23,7 @@ use crate::{
         coverage::unclaimed_host_paths,
         is_restore,
         operations::StepStart,
+        restore_points::Succession,
         restore_request::{Replica, RestoreRequest, check_node},
     },
 };
@@ -147,11 +148,13 @@ impl VolumePlanner {
             created_at: backup.created_at.unwrap_or_default(),
             stack: replica.service.spec.stack().to_owned(),
             volumes: backup.volumes.clone(),
+            copy: backup.copy.clone(),
             ..Snapshot::default()
         };
         let (mut work, _) = RestoreRequest::default()
             .replace(&self.state, caller, replica, &snapshot, node)
             .map_err(explain)?;
+        work.backup.iter_mut().for_each(|source| source.is_foreign = backup.is_foreign);
         let Some(source) = work.backup.as_mut().filter(|source| !source.volumes.is_empty()) else {
             return Ok(Some(work));
         };
@@ -198,5 +201,7 @@ fn resume_on_shared_data(
 ) -> StepStart {
     let mut effects = planner.resume_on(replica.key(), node, None);
     effects.extend(backup.created_at.map(|at| change(replica.key(), VolumeChange::BackedUp { at })));
+    let how = Succession::Restore { at: backup.created_at, is_foreign: backup.is_foreign };
+    effects.extend(planner.record_succession(replica.key(), node, how));
     StepStart::Skip { reason: "the backups of other replicas have restored its volumes".to_owned(), effects }
 }

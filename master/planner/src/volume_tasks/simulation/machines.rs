@@ -14,7 +14,7 @@ use skein_common::{
 use skein_master_state::{
     CommandKind,
     command::AgentInstanceReport,
-    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
+    storage::volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
 use super::{Checked, Safeguard, Simulation, Violation};
@@ -179,10 +179,21 @@ impl Simulation {
                     failed(true)
                 };
             }
+            (
+                VolumeWork::Restore(RestoreWork {
+                    backup: Some(BackupSource { copy: Some(copy), .. }), ..
+                }),
+                _,
+            ) => {
+                let source = self.machines.get(&copy.node).filter(|one| one.is_connected());
+                let Some(data) = source.and_then(|one| one.volume) else { return failed(true) };
+                snapshots.push(self.read_copy(data)?);
+            }
             (VolumeWork::Restore(work), _) if !work.path.is_empty() => {}
             (VolumeWork::Restore(_), TaskStep::Loading) if machine.running.is_empty() => return failed(true),
             (VolumeWork::Restore(_), _) => {
-                let found = self.repository.iter().find(|(one, _)| one.id == task.work.source().unwrap().id);
+                let mut all = self.repository.iter().chain(&self.uploads);
+                let found = all.find(|(one, _)| one.id == task.work.source().unwrap().id);
                 let Some(&(_, lineage)) = found else { return failed(true) };
                 let was_used = machine.volume.is_some_and(|data| data.was_used);
                 let is_partial = was_used && self.fault(4);
@@ -211,6 +222,13 @@ impl Simulation {
             _ => {}
         }
         Ok(StepResult::Done { snapshots, warnings: Vec::new(), moved_aside: Vec::new() })
+    }
+
+    fn read_copy(&mut self, data: VolumeData) -> Result<Snapshot, Violation> {
+        let upload = Snapshot { id: self.cluster.bits().to_string(), ..Snapshot::default() };
+        self.uploads.push((upload.clone(), data.lineage));
+        self.wanted.insert(data.lineage);
+        if data.is_partial { Err(Violation::UsedPartialData) } else { Ok(upload) }
     }
 
     fn save(&mut self, node: NodeId, data: VolumeData, fresh_start: bool) -> Checked {

@@ -111,8 +111,8 @@ impl Simulation {
 
     fn restore(&mut self, node: NodeId) -> Checked {
         let Some(service) = self.cluster.state.service_by_name("db").map(|one| one.id) else { return Ok(()) };
-        let (backup, volumes) =
-            (self.repository.last().map(|(one, _)| one.source()), vec!["data".to_owned()]);
+        let (backup, volumes) = (self.default_point(service), vec!["data".to_owned()]);
+        self.check_choice(backup.as_ref())?;
         let path = if backup.is_some() && self.random.below(5) == 0 { "file" } else { "" }.to_owned();
         let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None, saves_first: false };
         self.submit(VolumeWork::Restore(work), node)

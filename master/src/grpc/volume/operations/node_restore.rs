@@ -14,9 +14,13 @@ use skein_master_planner::volume_tasks::{
     OperationKey,
     catalog::{Snapshot, unrestored},
     node_restore::NodeRestoreRequest,
+    restore_points::newer_original,
 };
 use skein_master_state::{
-    ClusterState, authorization::AuthorizationDenied, state::DataKind, storage::operations::Operation,
+    ClusterState,
+    authorization::AuthorizationDenied,
+    state::{DataKind, Service},
+    storage::operations::Operation,
 };
 use skein_proto::{convert::timestamp_from_wire, v1};
 
@@ -97,6 +101,17 @@ async fn backups_for(
         && !is_restoring
         && state.volumes().data_on(node, state.time()).iter().all(|data| data.kind == DataKind::Image)
     {
+        return Ok(Vec::new());
+    }
+    // Without a repository, the originals of moves are the only restore points.
+    let has_original = |service: &Arc<Service>| {
+        let mut slots = state.volumes().known_slots(service.id).into_iter();
+        slots.any(|slot| {
+            state.volumes().content_node(service.id, slot) == Some(node)
+                && newer_original(state, (service.id, slot)).is_some()
+        })
+    };
+    if state.settings().config.volume_backups.location.is_none() && state.services().any(has_original) {
         return Ok(Vec::new());
     }
     let listed = volumes.list("", None, None).await?;

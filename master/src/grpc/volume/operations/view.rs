@@ -4,8 +4,12 @@ use skein_common::{OperationId, access::Caller};
 use skein_master_planner::volume_tasks::VolumePlanner;
 use skein_master_state::{
     ClusterState,
-    storage::operations::{
-        Operation, OperationKind, OperationState, OperationStep, RetirementStep, StepWork,
+    seal::CopyPurpose,
+    storage::{
+        copies::CopyStep,
+        operations::{
+            Operation, OperationKind, OperationState, OperationStep, ReplicaBackup, RetirementStep, StepWork,
+        },
     },
 };
 use skein_proto::{convert::timestamp_to_wire, v1};
@@ -32,9 +36,16 @@ pub(super) fn visible(state: &ClusterState) -> impl Iterator<Item = &Operation> 
     })
 }
 
-fn stacks_of<'a>(state: &'a ClusterState, step: &OperationStep) -> Vec<&'a str> {
+fn stacks_of<'a>(state: &'a ClusterState, step: &'a OperationStep) -> Vec<&'a str> {
     match step.work {
-        StepWork::Restore { service, .. } => {
+        StepWork::Replace(ref work) => {
+            let own = state.service_by_name(&work.service).map(|one| one.spec.stack());
+            own.into_iter().chain([work.from_stack.as_str()]).collect()
+        }
+        StepWork::Stop(_) | StepWork::Start { .. } => vec![&step.target],
+        StepWork::Copy(CopyStep::Restore { service, .. })
+        | StepWork::Restore { service, .. }
+        | StepWork::BackUp(ReplicaBackup { service, .. }) => {
             Vec::from_iter(state.service(service).map(|one| one.spec.stack()))
         }
         StepWork::Move(_) => {
@@ -43,7 +54,7 @@ fn stacks_of<'a>(state: &'a ClusterState, step: &OperationStep) -> Vec<&'a str> 
                 .filter(|one| one.spec.name == step.target || one.spec.stack() == step.target);
             moved.map(|one| one.spec.stack()).collect()
         }
-        StepWork::Drain(_) | StepWork::Retire(_) => Vec::new(),
+        StepWork::Copy(_) | StepWork::Drain(_) | StepWork::Retire(_) => Vec::new(),
     }
 }
 
@@ -67,7 +78,11 @@ pub(super) fn describe(
 ) -> v1::Operation {
     let kind = match operation.kind {
         OperationKind::RestoreNode(_) => "restore-node",
+        OperationKind::BackUpStack(_) => "back-up-stack",
+        OperationKind::RestoreStack => "restore-stack",
         OperationKind::MoveData => "move-data",
+        OperationKind::CopyStack(CopyPurpose::Clone) => "clone-stack",
+        OperationKind::CopyStack(purpose) => purpose.name(),
         OperationKind::DrainNode(_) => "drain-node",
         OperationKind::RetireNode(_) => "retire-node",
     };
@@ -81,6 +96,8 @@ pub(super) fn describe(
         created_at: Some(timestamp_to_wire(operation.created_at)),
         finished_at: operation.finished_at.map(timestamp_to_wire),
         deployer: operation.deployer.clone().unwrap_or_default(),
+        copy: operation.copy_step().map(|step| step.target.clone()).unwrap_or_default(),
+        not_tested: operation.copy_step().map(|step| step.notes.clone()).unwrap_or_default(),
     }
 }
 
@@ -101,7 +118,15 @@ fn describe_step(
         _ => String::new(),
     };
     let kind = match step.work {
-        StepWork::Restore { .. } => v1::OperationStepKind::Restore,
+        StepWork::Copy(CopyStep::Restore { .. }) | StepWork::Restore { .. } | StepWork::Replace(_) => {
+            v1::OperationStepKind::Restore
+        }
+        StepWork::BackUp(_) => v1::OperationStepKind::BackUp,
+        StepWork::Stop(_) => v1::OperationStepKind::Stop,
+        StepWork::Start { .. } => v1::OperationStepKind::Start,
+        StepWork::Copy(CopyStep::StartLoaders | CopyStep::Start(_)) => v1::OperationStepKind::DeployCopy,
+        StepWork::Copy(CopyStep::Check(_)) => v1::OperationStepKind::CheckCopy,
+        StepWork::Copy(CopyStep::Finish { .. }) => v1::OperationStepKind::FinishCopy,
         StepWork::Move(_) => v1::OperationStepKind::Move,
         StepWork::Drain(_) => v1::OperationStepKind::Drain,
         StepWork::Retire(RetirementStep::LeaveTraffic) => v1::OperationStepKind::LeaveTraffic,
@@ -121,12 +146,17 @@ fn describe_step(
         state: state_to_wire(step.state).into(),
         message: hide_names(format!("{}{consequence}", step.message)),
         backup_id: step.backup().map(|backup| backup.id.clone()).unwrap_or_default(),
+        original_on: step
+            .backup()
+            .and_then(|one| Some(planner.state.node_name(one.copy.as_ref()?.node)))
+            .unwrap_or_default(),
         backup_created_at: step.backup().and_then(|backup| backup.created_at).map(timestamp_to_wire),
         node: step.node.map(|node| planner.state.node_name(node)).unwrap_or_default(),
         task_id: step.task.map(|id| id.to_string()).unwrap_or_default(),
         // The leader forgets the call only after its result has been committed.
         progress: task.and_then(|task| volumes.progress(task.id)),
-        notes: step.notes.clone(),
+        notes: if kind == v1::OperationStepKind::FinishCopy { Vec::new() } else { step.notes.clone() },
+        log: step.log.clone(),
     }
 }
 

@@ -52,7 +52,15 @@ fn follow(
     Ok(match change {
         VolumeChange::BackedUp { at } => {
             let last = known.last.max(Some(step.state.plausible_time(*at)));
-            ReplicaBackups { last, diverged: false, failure: None, failed_restore: None, ..known }
+            let unsaved_since = known.unsaved_since.filter(|since| at < since);
+            ReplicaBackups {
+                last,
+                unsaved_since,
+                diverged: false,
+                failure: None,
+                failed_restore: None,
+                ..known
+            }
         }
         VolumeChange::BackupFailed { reason } => {
             let message = format!("failed to back up the volumes of {name}: {reason}");

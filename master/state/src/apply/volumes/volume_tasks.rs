@@ -11,9 +11,9 @@ use skein_common::{
     node::{Liveness, Node},
 };
 
-use super::{data_locations, mirrors, volume_backups};
+use super::{copies, data_locations, mirrors, volume_backups};
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, precondition},
+    apply::{ApplyCommandResult, ApplyContext, precondition, workloads::stops},
     command::{CommandOutcome, Precondition, Rejection},
     replay_rules::ReplayRule,
     state::{ClusterSettings, DataRecord, VolumeRecord},
@@ -38,6 +38,11 @@ pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, update: &VolumeUpdate
     step.state.volume_tasks.sequence += 1;
     if let Some(task) = &update.task {
         conclude(step, task);
+        if let (VolumeWork::Restore(restore), TaskStep::Writing) = (&task.work, task.step)
+            && !task.adopts_copy()
+        {
+            step.state.forget_left(task.node, &restore.volumes);
+        }
         step.state.volume_tasks.put(task.clone());
     }
     Ok(CommandOutcome::Done)
@@ -88,6 +93,13 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
             );
         }
         VolumeEffect::Restored(data) => data.iter().for_each(|one| record_restored(step, one)),
+        VolumeEffect::Continued { service, slot, copies, is_unsaved } => {
+            if let Some(service) = step.state.service(*service).cloned() {
+                step.state.set_left_copies(&service, *slot, copies, *is_unsaved);
+            }
+        }
+        VolumeEffect::Seal(seal) => step.state.set_seal(seal)?,
+        VolumeEffect::Unseal(stack) => step.state.end_seal(stack),
         VolumeEffect::Replicated(holders) => set_holders(step, holders.clone()),
         VolumeEffect::VolumeDeleted { node, volume } => step.state.forget_volume(*node, volume),
         VolumeEffect::Moved(moved) => {
@@ -103,6 +115,15 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         }
         // See `node::follow_operation`.
         VolumeEffect::Availability { .. } | VolumeEffect::LeaveTraffic(_) | VolumeEffect::NodeRetired(_) => {}
+        VolumeEffect::Switch { services, runs: true } => {
+            services.iter().for_each(|id| _ = stops::resume(step, *id));
+        }
+        VolumeEffect::Switch { services, runs: false } => {
+            services.iter().for_each(|id| _ = stops::stop(step, *id));
+        }
+        VolumeEffect::DeployCopy(deploy) => copies::deploy(step, deploy)?,
+        VolumeEffect::RemoveCopy(stack) => copies::remove(step, stack),
+        VolumeEffect::Drilled(stack, drills) => copies::record_drill(step.state, stack, drills),
         VolumeEffect::Operation(operation) => {
             step.state.volume_tasks.put_operation(operation.clone());
             // The node may have returned after the operation was planned.

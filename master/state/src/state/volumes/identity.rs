@@ -291,6 +291,7 @@ impl ClusterState {
 
     pub(crate) fn forget_volume(&mut self, node: NodeId, volume: &str) {
         self.volumes.released_volumes.remove(&(node, volume.to_owned()));
+        self.forget_left(node, &[volume.to_owned()]);
         self.change_data(|_, record| record.node == node && record.source == volume, |_| None);
         self.change_retained(
             |one| one.volume == volume,

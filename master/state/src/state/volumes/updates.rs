@@ -78,7 +78,8 @@ impl VolumeStore {
     pub(in crate::state) fn limit_times(&mut self, now: Timestamp) {
         for (replica, known) in self.backups.clone() {
             let mut known = Arc::unwrap_or_clone(known);
-            known.last = known.last.min(Some(now));
+            (known.last, known.unsaved_since) =
+                (known.last.min(Some(now)), known.unsaved_since.min(Some(now)));
             for failure in known.failure.iter_mut().chain(&mut known.failed_restore) {
                 (failure.since, failure.at) = (failure.since.min(now), failure.at.min(now));
             }
@@ -90,6 +91,10 @@ impl VolumeStore {
         for (owner, mut records) in self.data.clone() {
             records.iter_mut().for_each(|one| one.used_at = one.used_at.min(now));
             self.data.insert(owner, records);
+        }
+        for (owner, mut copies) in self.left_copies.clone() {
+            copies.iter_mut().for_each(|one| one.at = one.at.min(now));
+            self.left_copies.insert(owner, copies);
         }
     }
 

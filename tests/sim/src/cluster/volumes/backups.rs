@@ -16,7 +16,7 @@ use skein_master_planner::volume_tasks::{
 use skein_master_state::{
     CommandKind,
     state::volumes::anonymous_target,
-    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
+    storage::volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
 use super::moves::RequestedMove;
@@ -304,13 +304,14 @@ impl SimCluster {
                     self.count_event("ImplicitBackupSaved");
                 }
             }
+            (VolumeWork::Restore(restore), TaskStep::Saving) => self.upload_copy(task, restore)?,
             (VolumeWork::Restore(restore), TaskStep::Writing) => {
                 let (volume, source) = (
                     &self.directory_of(restore.service, restore.volumes.first()?)?,
                     restore.backup.as_ref()?,
                 );
-                (self.can_read_backup(&source.id) && !self.has_revived_user(node, volume)).then_some(())?;
-                let (_, rows) = self.repository.iter().find(|(backup, _)| backup.id == source.id)?.clone();
+                (!self.has_revived_user(node, volume)).then_some(())?;
+                let rows = self.rows_of(source, volume)?;
                 self.coverage.check(Promise::BackupsAreConsistent);
                 self.nodes[node].stored.insert(volume.clone());
                 if let Some(writer) = self.nodes[node].engine.user_of(volume) {
@@ -334,6 +335,25 @@ impl SimCluster {
             }
             _ => {}
         }
+        Some(())
+    }
+
+    /// The content of a restore point: a backup, or the volume that a move has left on a node.
+    fn rows_of(&self, source: &BackupSource, volume: &str) -> Option<Rows> {
+        let Some(copy) = &source.copy else {
+            let found = self.repository.iter().find(|(backup, _)| backup.id == source.id);
+            return found.filter(|_| self.can_read_backup(&source.id)).map(|(_, rows)| rows.clone());
+        };
+        let holder = self.nodes.iter().find(|node| node.id == copy.node && node.is_connected())?;
+        holder.engine.disk.get(volume).cloned()
+    }
+
+    fn upload_copy(&mut self, task: &VolumeTask, restore: &RestoreWork) -> Option<()> {
+        let volume = self.directory_of(restore.service, restore.volumes.first()?)?;
+        let rows = self.rows_of(restore.backup.as_ref()?, &volume)?;
+        self.save_on_holders(task)?;
+        let upload = Snapshot { id: task.id.to_string(), created_at: task.created_at, ..Snapshot::default() };
+        self.repository.push((upload, rows));
         Some(())
     }
 

@@ -85,7 +85,7 @@ fn saved_replicas(operation: &Operation, backups: &[VolumeBackup]) -> BTreeSet<S
 }
 
 /// Reports each change of a step, and returns the finished operation.
-async fn follow(app: &App, mut operation: Operation) -> Result<Operation, Failure> {
+pub async fn follow(app: &App, mut operation: Operation) -> Result<Operation, Failure> {
     let id = operation.id.clone();
     app.terminal.note(&format!("The masters run this restore. To stop it, run skein operation cancel {id}"));
     app.on_interrupt(format!("the restore continues in the background; next: skein operation inspect {id}"));
@@ -118,7 +118,11 @@ fn report(app: &App, step: &OperationStep) -> Result<(), Failure> {
         OperationState::Running => {
             let at =
                 text::instant(step.backup_created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default();
-            app.terminal.note(&format!("restoring {name} from backup {:.8} taken at {at}", step.backup_id));
+            let point = match step.original_on.as_str() {
+                "" => format!("backup {:.8} taken", step.backup_id),
+                node => format!("the original that a move left on {node}"),
+            };
+            app.terminal.note(&format!("restoring {name} from {point} at {at}"));
         }
         OperationState::Succeeded => {
             for note in &step.notes {
