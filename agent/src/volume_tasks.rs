@@ -28,6 +28,7 @@ mod sizes;
 mod staging;
 mod start_needs;
 mod survey;
+mod upload;
 mod volumes;
 
 use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
@@ -342,6 +343,7 @@ async fn perform(
         Task::ListBackups(v1::ListVolumeBackups { service, slot }) => {
             RepositoryOperation::List { service: Some(service).filter(|name| !name.is_empty()), slot }
         }
+        Task::Upload(task) => Box::pin(upload::prepare(node, task, progress)).await?,
         Task::Prune(task) => prune_operation(node, task)?,
     };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;

@@ -10,6 +10,7 @@ pub mod docker;
 pub mod name_check;
 pub mod public_address;
 pub mod ranges;
+pub mod restore;
 mod routed;
 pub mod settings_file;
 pub mod setup;

@@ -1,5 +1,6 @@
 //! Data of the cluster as a whole: its settings and the current rebalancing.
 
+mod backup_locations;
 mod certificates;
 mod config;
 pub mod entry_point;

@@ -13,12 +13,14 @@ mod moves;
 mod node_copies;
 mod relay;
 mod removals;
+mod repositories;
 mod repository;
 mod retired_masters;
 mod room;
 mod shared_pause;
 pub mod start_checks;
 mod step;
+mod upload;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -67,6 +69,7 @@ pub struct LeaderVolumes {
     followers: Mutex<BTreeMap<VolumeTaskId, mpsc::UnboundedSender<TaskNews>>>,
     /// The moves that are between their two passes.
     moves: Mutex<BTreeMap<VolumeTaskId, MoveStreams>>,
+    overflows: repositories::Overflows,
     wake: Notify,
     /// Wakes the backups that wait for the others in their pause.
     phase_reached: Notify,
@@ -90,6 +93,7 @@ impl LeaderVolumes {
             holders,
             exec,
             usage,
+            overflows: Mutex::default(),
             deciding,
             tasks,
             followers,
@@ -104,7 +108,9 @@ impl LeaderVolumes {
     /// # Errors
     /// Describes the missing setting or secret.
     pub fn check(&self) -> Result<(), VolumeError> {
-        repository::repository(&self.store.snapshot(), &self.security).map(drop)
+        let state = self.store.snapshot();
+        let first = state.settings().config.volume_backups.current().into_iter().next().unwrap_or_default();
+        repository::repository(&state, &self.security, &first).map(drop)
     }
 
     /// Returns the first of the nodes that accepts tasks. Waits while one of them may still be looking for this leader.
@@ -161,8 +167,23 @@ impl LeaderVolumes {
         slot: Option<u32>,
         near: Option<NodeId>,
     ) -> Result<Vec<v1::VolumeBackup>, VolumeError> {
+        let listed = self.listing(service, slot, near).await?;
+        // The caller would conclude that there is no backup.
+        match listed.unreadable_locations.into_iter().next().filter(|_| listed.backups.is_empty()) {
+            Some((location, cause)) => Err(VolumeError::Rejected(format!("cannot read {location}: {cause}"))),
+            None => Ok(listed.backups),
+        }
+    }
+
+    /// Like [`Self::list`], with the locations that could not be read.
+    pub async fn listing(
+        &self,
+        service: &str,
+        slot: Option<u32>,
+        near: Option<NodeId>,
+    ) -> Result<v1::VolumeTaskResult, VolumeError> {
         let task = Task::ListBackups(v1::ListVolumeBackups { service: service.to_owned(), slot });
-        Ok(self.query(self.reader(near).await?, task).await?.backups)
+        self.query(self.reader(near).await?, task).await
     }
 
     /// The volumes that services have used on the node. Some may have been there before Skein.

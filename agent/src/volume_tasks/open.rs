@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::{VolumeTaskContext, directories::blocking, process};
 
-/// In the agent's data directory: identifies the repository that the node has opened last.
+/// In the agent's data directory: identifies the outside repository that the node has opened last.
 const FILE: &str = "backup-repository";
 
 pub(super) async fn open(
@@ -22,19 +22,16 @@ pub(super) async fn open(
 ) -> Result<v1::VolumeTaskResult, String> {
     let endpoint = repository.s3.as_ref().map_or("", |s3| s3.endpoint.as_str());
     let identity = format!("{} {} {endpoint}\n", node.owner()?.cluster, repository.location);
-    let is_known = match node.data_dir.as_ref().map(|directory| directory.join(FILE)) {
+    // The masters track the repository in the cluster, and start a new one once all its copies are gone.
+    let directory = node.data_dir.clone().filter(|_| repository.relay.is_none());
+    let is_known = match directory.as_ref().map(|directory| directory.join(FILE)) {
         Some(path) => blocking(move || fs::read_to_string(path)).await.is_ok_and(|last| last == identity),
         None => false,
     };
-    // The masters track the repository in the cluster, and start a new one once all its copies are gone.
-    let work = if is_known && repository.relay.is_none() {
-        RepositoryOperation::Reopen
-    } else {
-        RepositoryOperation::Open
-    };
+    let work = if is_known { RepositoryOperation::Reopen } else { RepositoryOperation::Open };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     output.finish(progress).await?;
-    if let Some(directory) = node.data_dir.clone().filter(|_| !is_known)
+    if let Some(directory) = directory.filter(|_| !is_known)
         && let Err(error) =
             blocking(move || durable_file::replace(&directory, FILE, identity.as_bytes())).await
     {

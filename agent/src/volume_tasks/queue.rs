@@ -37,7 +37,7 @@ impl TaskQueues {
             Task::BackUp(task) if matches!(task.consistency, Some(Consistency::Stage(_))) => &self.staged,
             Task::BackUp(_) | Task::SaveCopy(_) | Task::RestoreCopy(_) => &self.transfers,
             Task::Restore(_) | Task::ReceiveVolumes(_) => &self.restores,
-            Task::Prune(_) | Task::Verify(_) => &self.maintenance,
+            Task::Prune(_) | Task::Verify(_) | Task::Upload(_) => &self.maintenance,
             // The masters limit moves by their target, which must not wait for a source that is queued.
             Task::SendVolumes(_)
             | Task::Open(_)

@@ -2,7 +2,7 @@
 //!
 //! See `skein-s3` for requests, timeouts and retries.
 
-use std::io;
+use std::{io, time::Duration};
 
 use bytes::Bytes;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
@@ -21,7 +21,7 @@ const SETTINGS: SettingNames = SettingNames {
 pub(crate) struct S3Backend(S3Client);
 
 impl S3Backend {
-    pub(crate) fn new(url: &str, access: Option<S3Access>) -> Result<Self, String> {
+    pub(crate) fn new(url: &str, access: Option<S3Access>, is_awaited: bool) -> Result<Self, String> {
         let invalid = |reason: &str| format!("repository {url}: {reason}");
         let location = S3Location::parse(url).ok_or_else(|| invalid("expected s3://BUCKET/PREFIX"))?;
         let access = access.filter(|access| !access.access_key_id.is_empty());
@@ -34,7 +34,9 @@ impl S3Backend {
         };
         let region = if_set(region).unwrap_or_else(|| DEFAULT_REGION.to_owned());
         let config = S3Config { location, endpoint: if_set(endpoint), region, credentials };
-        S3Client::new(config, |name| std::env::var(name).ok()).map(Self).map_err(|reason| invalid(&reason))
+        let client =
+            S3Client::new(config, |name| std::env::var(name).ok()).map_err(|reason| invalid(&reason))?;
+        Ok(Self(if is_awaited { client.with_retry_delays(&[1, 2].map(Duration::from_secs)) } else { client }))
     }
 
     /// Writes an empty file that is not part of restic's format.

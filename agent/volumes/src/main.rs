@@ -34,6 +34,7 @@ mod staging;
 mod staging_file;
 mod transfer;
 mod tree_writer;
+mod upload;
 mod verify;
 mod volume_source;
 
@@ -103,7 +104,7 @@ fn use_repository(repository: RepositoryConfig, work: RepositoryOperation) -> Re
     // Failures are harmless: the backup only competes more with the node's containers.
     let _ = rustix::process::nice(NICENESS);
     let only = |backup| vec![backup];
-    let access = RepositoryOpener::new(repository)?;
+    let access = RepositoryOpener::new(repository, matches!(work, RepositoryOperation::List { .. }))?;
     let is_stream = matches!(&work, RepositoryOperation::BackUp { volumes, .. } if volumes.is_empty());
     let agent = if is_stream { AgentSignals::InStream } else { AgentSignals::watch() };
     match work {
@@ -133,6 +134,9 @@ fn use_repository(repository: RepositoryConfig, work: RepositoryOperation) -> Re
         }
         RepositoryOperation::Forget { service, scope } => prune::forget(&access, &service, scope),
         RepositoryOperation::Verify { scope, sample_bytes } => verify::verify(&access, &scope, sample_bytes),
+        RepositoryOperation::Upload { to, scope } => {
+            upload::run(&access, &RepositoryOpener::new(*to, false)?, &scope).map(|()| Vec::new())
+        }
         RepositoryOperation::SaveCopy { node, volumes } => {
             let (replica, options) = (Replica { node, ..Replica::default() }, BackupOptions::default());
             let copy = NewBackup { access, agent, tags: snapshots::copy_tags(), replica, options, urgent };

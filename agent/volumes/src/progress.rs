@@ -4,7 +4,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     thread,
@@ -30,8 +30,13 @@ struct Counters {
 }
 
 impl ProgressReporter {
-    /// Starts reporting, and continues until the process exits.
+    /// The counters of this process, which are reported from the first call until it exits.
     pub(crate) fn report() -> Self {
+        static REPORTED: LazyLock<ProgressReporter> = LazyLock::new(ProgressReporter::start);
+        REPORTED.clone()
+    }
+
+    fn start() -> Self {
         let progress = Self::default();
         let counters = Arc::clone(&progress.0);
         thread::spawn(move || {

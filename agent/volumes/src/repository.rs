@@ -67,9 +67,9 @@ enum RepositoryStorage {
 }
 
 impl RepositoryStorage {
-    fn new(location: &str, s3: Option<S3Access>) -> Result<Self, String> {
+    fn new(location: &str, s3: Option<S3Access>, is_awaited: bool) -> Result<Self, String> {
         if location.starts_with(SCHEME) {
-            S3Backend::new(location, s3).map(Arc::new).map(Self::Bucket)
+            S3Backend::new(location, s3, is_awaited).map(Arc::new).map(Self::Bucket)
         } else {
             DirectoryBackend::open(location).map(Self::Folder)
         }
@@ -85,7 +85,8 @@ impl RepositoryStorage {
 }
 
 impl RepositoryOpener {
-    pub(crate) fn new(location: Location) -> Result<Self, String> {
+    /// `is_awaited`: a user or another location is waiting, so a bucket that is down fails within seconds.
+    pub(crate) fn new(location: Location, is_awaited: bool) -> Result<Self, String> {
         let Location { location, password, s3, relay, rotated } = location;
         let mut others = rotated.passwords;
         others.push((String::new(), password));
@@ -94,7 +95,7 @@ impl RepositoryOpener {
             others.remove(current.ok_or_else(|| format!("repository {location}: a password is required"))?);
         let place = match relay {
             Some(relay) => RepositoryStorage::Cluster(Arc::new(ClusterBackend { relay, directory })),
-            None => RepositoryStorage::new(&location, s3)?,
+            None => RepositoryStorage::new(&location, s3, is_awaited)?,
         };
         let problems = BackupErrors::default();
         let files = ErrorRecordingBackend { files: place.files(), problems: problems.clone() };

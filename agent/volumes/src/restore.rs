@@ -131,7 +131,7 @@ fn find(access: &RepositoryOpener, backup: &str) -> Result<(Indexed, SnapshotFil
     for found in access.all_existing() {
         let (access, repository) = found?;
         let snapshots = snapshots::all(&repository).map_err(|error| access.explain(&error))?;
-        if let Some(snapshot) = snapshots.into_iter().find(|one| one.id.to_hex().as_str() == backup) {
+        if let Some(snapshot) = snapshots.into_iter().find(|one| snapshots::id(one) == backup) {
             let indexed = index::for_reading(&access, &repository).map_err(|error| access.explain(&error))?;
             return Ok((indexed, snapshot));
         }

@@ -59,7 +59,8 @@ impl RetentionPolicy {
             }
             expired.extend(all.iter().map(|one| one.id).filter(|id| !kept.contains(id)));
         }
-        expired.retain(|id| !self.protected.iter().any(|protected| protected == id.to_hex().as_str()));
+        let protected = snapshots.iter().filter(|one| self.protected.contains(&crate::snapshots::id(one)));
+        protected.for_each(|one| expired.retain(|id| *id != one.id));
         Ok(expired)
     }
 }

@@ -106,7 +106,7 @@ pub(crate) fn describe_as(replica: Replica, snapshot: &SnapshotFile) -> Backup {
     let took = summary.and_then(|summary| Duration::try_from_secs_f64(summary.backup_duration).ok());
     let created_at = u64::try_from(snapshot.time.timestamp().as_millisecond()).unwrap_or_default();
     Backup {
-        id: snapshot.id.to_hex().as_str().to_owned(),
+        id: id(snapshot),
         created_at,
         replica,
         volumes: if is_content(snapshot) { Vec::new() } else { volumes.collect() },
@@ -122,6 +122,11 @@ pub(crate) fn describe_as(replica: Replica, snapshot: &SnapshotFile) -> Backup {
         point: snapshot.tags.iter().find_map(|tag| tag.strip_prefix(POINT)).unwrap_or_default().to_owned(),
         took_ms: took.and_then(|took| u64::try_from(took.as_millis()).ok()).unwrap_or_default(),
     }
+}
+
+/// The ID of the backup, which its copies in other repositories share.
+pub(crate) fn id(snapshot: &SnapshotFile) -> String {
+    snapshot.original.unwrap_or(snapshot.id).to_hex().as_str().to_owned()
 }
 
 fn is_content(snapshot: &SnapshotFile) -> bool {

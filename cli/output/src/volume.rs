@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::{
     convert::duration_from_wire,
-    v1::{Volume, VolumeBackup, VolumeTaskStatus},
+    v1::{StackBackup, Volume, VolumeBackup, VolumeTaskStatus},
 };
 
 use super::{Column, TableRow, column, json, text, wide};
@@ -82,6 +82,7 @@ impl TableRow for VolumeBackup {
         wide("TOOK"),
         wide("VOLUMES"),
         wide("CLUSTER"),
+        wide("LOCATIONS"),
     ];
 
     fn cells(&self, now: Timestamp) -> Vec<String> {
@@ -101,6 +102,7 @@ impl TableRow for VolumeBackup {
             took.map(text::duration).unwrap_or_default(),
             self.volumes.join(","),
             self.cluster_id.clone(),
+            self.locations.join(","),
         ]
     }
 
@@ -110,6 +112,31 @@ impl TableRow for VolumeBackup {
 
     fn json(&self) -> Value {
         json::of_message("VolumeBackup", self)
+    }
+}
+
+impl TableRow for StackBackup {
+    columns!(|row, now| {
+        let point = row.point.clone().unwrap_or_default();
+        [
+            column("CREATED", row.name()),
+            column("AGE", text::age(row.created_at.as_ref(), now)),
+            column("DEPLOYMENT", if point.deployment == 0 { String::new() } else { point.deployment.to_string() }),
+            column("COMMIT", crate::deployment::short_commit(&point.commit)),
+            column("SIZE", text::bytes(row.backups.iter().map(|one| one.size_bytes).sum())),
+            column("SIMULTANEOUS", if point.simultaneous { "yes" } else { "no" }.to_owned()),
+            column("REPLICAS", Vec::from_iter(row.backups.iter().map(replica)).join(",")),
+        ]
+    });
+
+    /// The time is rounded up, so that `--at` with it selects these backups.
+    fn name(&self) -> String {
+        let at = text::instant(self.created_at.as_ref()).map(|at| at + std::time::Duration::from_millis(999));
+        at.map(text::rfc3339_seconds).unwrap_or_default()
+    }
+
+    fn json(&self) -> Value {
+        json::of_message("StackBackup", self)
     }
 }
 

@@ -39,10 +39,8 @@ impl ApiClient {
     /// Finishes the recovery and returns the actions taken. Idempotent.
     pub async fn finish_recovery(
         &self,
-        discard: bool,
-        reopen: bool,
+        request: FinishRecoveryRequest,
     ) -> Result<Vec<RecoveryFinding>, Failure> {
-        let request = FinishRecoveryRequest { discard, reopen };
         Ok(call!(self, RetrySafety::Write, backups.finish_recovery(request))?.findings)
     }
 

@@ -21,6 +21,7 @@ use super::{
     checks::{self, MachineRoles},
     public_address,
     ranges::ChosenRanges,
+    restore::RestoreSource,
     unit::{Installation, PACKAGED_ADDRESS, PACKAGED_NAME, PackagedUnit},
 };
 use crate::{
@@ -88,6 +89,8 @@ pub struct MachineSetup<'a> {
     pub token: Option<&'a str>,
     /// Set by `skein init`.
     pub ranges: Option<ChosenRanges>,
+    /// Set by `skein init --restore-from`.
+    pub source: Option<&'a RestoreSource>,
 }
 
 impl MachineSetup<'_> {
@@ -109,7 +112,9 @@ impl MachineSetup<'_> {
         } else if self.args.public_address.is_some() {
             self.terminal.note("--public-address is ignored, because this machine is not a master");
         }
-        if let Some(ranges) = &self.ranges {
+        if self.source.is_some() {
+            RestoreSource::remove_lost_nodes(self.terminal, &host.master_api(self.timeout)).await?;
+        } else if let Some(ranges) = &self.ranges {
             ranges.apply(&host.master_api(self.timeout), self.terminal).await?;
         }
         if self.roles.node {
@@ -184,9 +189,10 @@ impl MachineSetup<'_> {
             settings.set("data-dir", data_dir);
             settings.set_default("local-backups", true);
             settings.unset(&["initial-masters", "insecure", "new", "join"]);
-            match self.token {
-                Some(token) => settings.set("join", token),
-                None => settings.set("new", true),
+            match (self.token, self.source) {
+                (Some(token), _) => settings.set("join", token),
+                (None, Some(source)) => source.restore(self.terminal, &mut host.master)?,
+                (None, None) => settings.set("new", true),
             }
         }
         if let Some(public) = &self.args.public_address {

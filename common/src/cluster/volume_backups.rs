@@ -33,6 +33,15 @@ pub struct VolumeBackupConfig {
     /// The longest time for which such a backup freezes the writers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_pause_seconds: Option<u32>,
+    /// When each stack with backups gets a restore drill: a cron expression in UTC, or [`Self::OFF`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drill: Option<String>,
+    /// Backups are saved in the cluster, and then copied to an outside location.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_in_cluster: Option<bool>,
+    /// The earlier outside locations with their settings, latest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_locations: Vec<String>,
 }
 
 impl VolumeBackupConfig {
@@ -117,7 +126,7 @@ impl VolumeBackupConfig {
         Self {
             password_secret: Some(self.password_secret().to_owned()),
             s3_secret: Some(self.s3_secret().to_owned()),
-            disk_percent: self.is_in_cluster().then(|| self.disk_percent()).or(self.disk_percent),
+            disk_percent: self.saves_in_cluster().then(|| self.disk_percent()).or(self.disk_percent),
             ..self.clone()
         }
     }
@@ -139,10 +148,12 @@ impl VolumeBackupConfig {
         if !(1..=300).contains(&self.max_pause_seconds()) {
             found.add("config.volume_backups.max_pause_seconds", "must be between 1 and 300");
         }
-        if let Some(cron) = self.schedule.clone().filter(|cron| cron != Self::OFF)
-            && let Err(error) = CronCalendar::of(&Schedule::new(cron))
-        {
-            found.add("config.volume_backups.schedule", error.to_string());
+        for (name, cron) in [("schedule", &self.schedule), ("drill", &self.drill)] {
+            if let Some(cron) = cron.clone().filter(|cron| cron != Self::OFF)
+                && let Err(error) = CronCalendar::of(&Schedule::new(cron))
+            {
+                found.add(format!("config.volume_backups.{name}"), error.to_string());
+            }
         }
         let is_url = |text: &String| text.starts_with("https://") || text.starts_with("http://");
         if let Some(endpoint) = self.s3_endpoint.as_ref().filter(|endpoint| !is_url(endpoint)) {

@@ -217,6 +217,7 @@ pub const MASTERS: &[MetricDefinition] = &[
     gauge("skein_stack_drill_failed", Truth, "stack", "1 = the last restore drill failed."),
     gauge("skein_stack_drill_restore_seconds", Seconds, "stack", "Time that the last restore drill needed to restore and start its copy. Absent if the drill failed."),
     gauge("skein_stack_drill_timestamp_seconds", Seconds, "stack", "When the last restore drill finished, as Unix time."),
+    gauge("skein_volume_upload_failed", Truth, "", "1 = the last copy of the backups to the outside location failed."),
     gauge("skein_volume_verification_failed", Truth, "", "1 = the last verification of the volume backups failed."),
     gauge("skein_volume_verification_timestamp_seconds", Seconds, "", "When the last verification of the volume backups finished, as Unix time."),
     gauge("skein_job_completed", Count, SERVICE, "Completed slots in the current run."),

@@ -32,6 +32,7 @@ pub mod stack_restore;
 mod stopping;
 #[cfg(test)]
 mod tests;
+pub mod upload;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -331,12 +332,12 @@ impl VolumePlanner {
             _ if needs_upload(task) => self.enter(task, TaskStep::Saving, Vec::new()),
             VolumeWork::Backup { service, slot, .. } => self.start_backup(task, (*service, *slot)),
             VolumeWork::Restore(restore) => self.continue_restore(task, restore, &[]),
-            VolumeWork::Extract { .. } | VolumeWork::Replicate => {
+            VolumeWork::Extract { .. } | VolumeWork::Replicate | VolumeWork::Upload => {
                 self.enter(task, TaskStep::Writing, Vec::new())
             }
             VolumeWork::Copy(_) => self.enter(task, TaskStep::Opening, Vec::new()),
             VolumeWork::Move(_) => self.enter(task, TaskStep::Copying, Vec::new()),
-            VolumeWork::Prune { .. } | VolumeWork::Forget { .. } => {
+            VolumeWork::Prune { .. } | VolumeWork::PruneOutside { .. } | VolumeWork::Forget { .. } => {
                 self.enter(task, TaskStep::Deleting, Vec::new())
             }
             VolumeWork::Verify => self.enter(task, TaskStep::Verifying, Vec::new()),
@@ -404,6 +405,7 @@ impl VolumePlanner {
     fn new_task(&self, id: VolumeTaskId, work: VolumeWork, node: NodeId) -> VolumeTask {
         let service = match &work {
             VolumeWork::Prune { service } => service.and_then(|id| self.state.service(id)),
+            VolumeWork::PruneOutside { service } => self.state.service(*service),
             VolumeWork::Extract { service, .. } => self.state.service_by_name(service),
             _ => work.replica().and_then(|(id, _)| self.state.service(id)),
         };

@@ -10,7 +10,8 @@ use std::{fmt, thread, time::Duration};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_master_backup::file::read_header;
-use skein_s3::{S3Client, S3Error};
+use skein_proto::v1::S3Access;
+use skein_s3::{Credentials, DEFAULT_REGION, S3Client, S3Config, S3Error, S3Location};
 use tokio::sync::oneshot;
 
 pub use self::{
@@ -41,6 +42,25 @@ impl BucketPrefix {
     /// Lists the invalid settings by name.
     pub fn new(url: &str, settings: &BucketSettings) -> Result<Self, Vec<String>> {
         settings::check(url, settings, |name| std::env::var(name).ok()).map(Self)
+    }
+
+    /// A prefix in the location of volume backups. It retries only briefly, because a user may be waiting.
+    ///
+    /// # Errors
+    /// The URL or the endpoint is invalid.
+    pub fn with_access(url: &str, access: S3Access) -> Result<Self, String> {
+        let S3Access { endpoint, region, access_key_id, secret_access_key, session_token } = access;
+        let config = S3Config {
+            location: S3Location::parse(url).ok_or("expected s3://BUCKET/PREFIX")?,
+            endpoint: Some(endpoint).filter(|url| !url.is_empty()),
+            region: if region.is_empty() { DEFAULT_REGION.to_owned() } else { region },
+            credentials: match session_token.is_empty() {
+                true => Credentials::new(access_key_id, secret_access_key),
+                false => Credentials::new_with_token(access_key_id, secret_access_key, session_token),
+            },
+        };
+        let client = S3Client::new(config, |name| std::env::var(name).ok())?;
+        Ok(Self(client.with_retry_delays(&[Duration::from_secs(1)])))
     }
 
     /// Sets the delays between retries of a failed call.

@@ -27,7 +27,10 @@ use skein_os::clock;
 use skein_security::{ClusterKey, TokenText, cluster_key::ClusterKeyError};
 
 use crate::{
-    backup::bucket::{BucketError, BucketPrefix, BucketSettings, bucket_url},
+    backup::{
+        BackupTarget, ReadError,
+        bucket::{BucketError, BucketPrefix, BucketSettings, bucket_url},
+    },
     security::TLS_ONLY_FILE,
 };
 
@@ -36,7 +39,8 @@ const CLUSTER_KEY: &str = "cluster.key";
 /// The backup to restore and the identity of the new master.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 pub struct RestoreOptions {
-    /// Backup file written by `skein backup save` or by a master, or s3://BUCKET/PREFIX/FILE
+    /// Backup file written by `skein backup save` or by a master, or s3://BUCKET/PREFIX/FILE. A directory or
+    /// prefix that ends with / selects its latest backup.
     pub file: PathBuf,
     /// Data directory of the new master. Any existing data is preserved next to it.
     #[arg(long, env = "SKEIN_MASTER_DATA_DIR", value_name = "DIR")]
@@ -66,6 +70,10 @@ pub enum RestoreError {
     Settings(Vec<String>),
     #[error(transparent)]
     Bucket(#[from] BucketError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error("{0} has no backup of a cluster's state: check the location")]
+    Empty(BackupTarget),
     #[error("a master is still running on {}: stop it first", folder.display())]
     Running { folder: PathBuf },
     #[error("the backup has no master {name}: specify its address with --cluster-address HOST:PORT, or set \
@@ -202,6 +210,15 @@ async fn read(
     key: Option<&ClusterKey>,
 ) -> Result<(Header, ClusterState), RestoreError> {
     let read = match bucket_url(&options.file) {
+        _ if options.file.to_string_lossy().ends_with('/') => {
+            let target =
+                BackupTarget::of_setting(&options.file, &options.bucket).map_err(RestoreError::Settings)?;
+            let (stored, soon) = (target.list().await?, clock::now() + Duration::from_hours(1));
+            // A backup from the future was taken while a clock was wrong.
+            let latest = stored.iter().find(|one| one.header.created_at < soon).or(stored.first());
+            let latest = latest.ok_or_else(|| RestoreError::Empty(target.clone()))?;
+            file::read(Cursor::new(target.read(latest).await?), key)
+        }
         Some(url) => {
             let (folder, name) = url.rsplit_once('/').unwrap_or((url, ""));
             let folder = BucketPrefix::new(folder, &options.bucket).map_err(RestoreError::Settings)?;

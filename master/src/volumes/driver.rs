@@ -87,7 +87,8 @@ impl LeaderVolumes {
             Box::pin(self.prepare_standbys()),
             Box::pin(self.remove_retired_masters()),
         );
-        let first_writes = Box::pin(self.save_first_writes());
+        let first_writes =
+            futures_util::future::join(Box::pin(self.save_first_writes()), Box::pin(self.upload_changes()));
         let targets =
             futures_util::future::join(Box::pin(self.watch_restore_targets()), Box::pin(self.tend_copies()));
         stop.run_until_cancelled(futures_util::future::join4(driving, upkeep, first_writes, targets)).await;

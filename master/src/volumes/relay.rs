@@ -4,18 +4,27 @@
 //!
 //! See `volume_tasks/holders` in `master/planner` for the decisions.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use futures_util::{StreamExt as _, future::join_all, stream};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
-use skein_common::{NodeId, node::Liveness};
+use skein_common::{NodeId, cluster::ClusterConfig, node::Liveness};
 use skein_master_leader::{
     backup_turns::{Access, BackupTurns},
     epoch::LeaderEpoch,
 };
 use skein_master_planner::volume_tasks::holders::{self, FileStep, Files, StoredCopy};
-use skein_master_state::storage::{backup_holders::BackupHolders, volume_tasks::VolumeEffect};
+use skein_master_state::{
+    CommandKind,
+    storage::{backup_holders::BackupHolders, volume_tasks::VolumeEffect},
+};
 use skein_proto::v1::{
     self, BackupFileAction as Action, BackupFileRequest as Request, BackupFileResponse as Response,
     serve_image_tasks_response::Task as NodeTask, volume_task::Task,
@@ -49,6 +58,7 @@ pub struct Relay {
     access: Access,
     template: v1::BackupFileTask,
     nodes: Mutex<Vec<NodeId>>,
+    has_failed: AtomicBool,
 }
 
 impl LeaderVolumes {
@@ -89,7 +99,13 @@ impl LeaderVolumes {
             turn,
             exclusive: access == Access::Exclusive,
         };
-        Relay { images: self.holders.images.clone(), access, template, nodes: Mutex::new(nodes) }
+        Relay {
+            images: self.holders.images.clone(),
+            access,
+            template,
+            nodes: Mutex::new(nodes),
+            has_failed: false.into(),
+        }
     }
 
     /// Chooses the holders, and gives each of them all files.
@@ -134,11 +150,18 @@ impl LeaderVolumes {
 
     /// Deletes the repository from all connected nodes, once the backups have another location.
     pub async fn delete_repository(self: &Arc<Self>) -> Result<(), VolumeError> {
+        let settings = self.store.snapshot().settings().clone();
+        if settings.config.volume_backups.uploads() {
+            let mut config = ClusterConfig::clone(&settings.config);
+            config.volume_backups.keep_in_cluster = Some(false);
+            let expected = Some(settings.modified_revision);
+            self.propose(CommandKind::ConfigureCluster { expected, config: config.into() }).await?;
+        }
         // If the location changes back, the next task takes the turn, which stops the deletion.
         let mut relay = None;
         self.decide(|planner| {
             let (state, nodes) = (&planner.state, planner.possible_holders().map(|node| node.id));
-            if state.settings().config.volume_backups.is_in_cluster() {
+            if state.settings().config.volume_backups.saves_in_cluster() {
                 return Err("backups are still stored in the cluster: first change volume_backups.location"
                     .to_owned());
             }
@@ -183,7 +206,13 @@ impl Relay {
                 done.into_iter().try_fold(Response::default(), |_, one| one)
             }
         };
+        self.has_failed.fetch_or(done.is_err(), Relaxed);
         Response { id: request.id, ..done.unwrap_or_else(|error| Response { error, ..Response::default() }) }
+    }
+
+    /// Whether the holders have rejected a request, or have not responded.
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.load(Relaxed)
     }
 
     pub(super) fn write_targets(&self) -> Vec<NodeId> {

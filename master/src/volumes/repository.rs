@@ -11,12 +11,15 @@ use skein_security::ClusterKey;
 use super::VolumeError;
 use crate::security::Security;
 
-/// The cluster's backup repository.
+/// The repository in the location that `config` names.
 ///
 /// # Errors
 /// Describes the missing setting or secret, and the command that sets it.
-pub fn repository(state: &ClusterState, security: &Security) -> Result<v1::VolumeRepository, VolumeError> {
-    let config = &state.settings().config.volume_backups;
+pub fn repository(
+    state: &ClusterState,
+    security: &Security,
+    config: &VolumeBackupConfig,
+) -> Result<v1::VolumeRepository, VolumeError> {
     let location = config.location.clone().ok_or(VolumeError::NoRepository)?;
     let key = security.key_of(state.access()).ok_or(VolumeError::NoClusterKey)?;
     if config.is_in_cluster() {

@@ -13,7 +13,7 @@ use skein_proto::{
     v1::{self, back_up_volumes::Consistency, volume_task::Task},
 };
 
-use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, relay::Relay, repository::repository};
+use super::{LeaderVolumes, VolumeError, agent_task::OnProgress};
 
 /// How much of each replica's latest backup a verification reads back.
 const SAMPLE_BYTES: u64 = 64 << 20;
@@ -37,38 +37,7 @@ impl LeaderVolumes {
         host_paths: Vec<v1::HomeVolume>,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
-        let name = state.node_name(node);
-        self.streams.check(node, &name)?;
-        let is_local = matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_));
-        let repository = (!is_local).then(|| repository(state, &self.security)).transpose()?;
-        let homes = [super::locations::home_volumes(state, node), host_paths].concat();
-        let is_relayed = !is_local && state.settings().config.volume_backups.is_in_cluster();
-        let relay = if is_relayed { Some(self.relay_for(&task).await?) } else { None };
-        if repository.as_ref().is_some_and(|one| !one.current_directory.is_empty()) {
-            // Such an agent would save with the old key, and take an old backup for the latest.
-            let is_outdated =
-                |id: &NodeId| self.streams.sessions.of(*id).is_some_and(|one| !one.supports_rotated_backups);
-            if let Some(id) = relay.iter().flat_map(Relay::write_targets).chain([node]).find(is_outdated) {
-                return Err(VolumeError::Rejected(format!(
-                    "the agent of {} cannot use the backups of a rotated cluster key: upgrade it",
-                    state.node_name(id)
-                )));
-            }
-        }
-        self.streams
-            .run(
-                node,
-                &name,
-                v1::VolumeTask {
-                    repository,
-                    task: Some(task),
-                    homes,
-                    replicated_paths: super::mirrors::replicated_paths(state, node),
-                },
-                (self, relay.as_ref()),
-                on_progress,
-            )
-            .await
+        Box::pin(self.prepare_call(state, node, task, host_paths, on_progress).run()).await
     }
 
     pub(super) async fn perform(
@@ -78,6 +47,9 @@ impl LeaderVolumes {
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
         if let VolumeWork::Move(work) = &task.work {
             return Box::pin(self.perform_move(task, work, on_progress)).await;
+        }
+        if matches!(task.work, VolumeWork::Upload | VolumeWork::PruneOutside { .. }) {
+            return Box::pin(self.perform_outside(task, on_progress)).await;
         }
         if task.step != TaskStep::Opening {
             if let Some(copy) = task.work.source().and_then(|source| source.copy.as_ref()) {
@@ -263,7 +235,13 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
             let scope = scope(state, Some(planner.now));
             Task::Prune(v1::PruneVolumeBackups { service, scope, forget: true, ..Default::default() })
         }
-        (VolumeWork::Replicate | VolumeWork::Move(_), _) => {
+        (
+            VolumeWork::Replicate
+            | VolumeWork::Move(_)
+            | VolumeWork::Upload
+            | VolumeWork::PruneOutside { .. },
+            _,
+        ) => {
             return Err(VolumeError::Rejected("the task takes more than one agent".to_owned()));
         }
         (VolumeWork::Verify, _) => {
@@ -316,7 +294,7 @@ fn back_up(
     })
 }
 
-fn prune(planner: &VolumePlanner, service: &Service) -> Option<v1::PruneVolumeBackups> {
+pub(super) fn prune(planner: &VolumePlanner, service: &Service) -> Option<v1::PruneVolumeBackups> {
     let keep = planner.state.backup_policy(service)?.keep;
     let steps = planner.tasks.active_operations().flat_map(|operation| &operation.steps);
     Some(v1::PruneVolumeBackups {

@@ -221,7 +221,7 @@ async fn recovery_finishes_only_after_nodes_have_reported() {
     restore(&options).await.unwrap();
     let master = machine.start_with(false, KeySource::default()).await;
     let finish = async || {
-        let request = v1::FinishRecoveryRequest { discard: true, reopen: false };
+        let request = v1::FinishRecoveryRequest { discard: true, ..Default::default() };
         BackupServiceClient::new(machine.root()).finish_recovery(request).await
     };
     let refused =
@@ -297,7 +297,7 @@ async fn a_recovery_reopens_a_route_only_on_request() {
     drop(agent);
     let master = machine.start_with(false, KeySource::default()).await;
     let finish = async |reopen| {
-        let request = v1::FinishRecoveryRequest { discard: true, reopen };
+        let request = v1::FinishRecoveryRequest { discard: true, reopen, resume_backups: false };
         BackupServiceClient::new(machine.root()).finish_recovery(request).await
     };
     until("the leader", async || finish(false).await.err().filter(|one| reason(one).1 != "NO_LEADER")).await;

@@ -185,7 +185,8 @@ mirror!(AcmeConfig <=> v1::AcmeConfig { agree, dns_only, email, directory, ca, d
 mirror!(ConsoleConfig <=> v1::ConsoleConfig { host, certificate });
 mirror!(SizingConfig <=> v1::SizingConfig { enabled, heal_spread });
 mirror!(VolumeBackupConfig <=> v1::VolumeBackupConfig {
-    location, password_secret, s3_endpoint, s3_region, s3_secret, disk_percent, schedule, max_pause_seconds,
+    location, password_secret, s3_endpoint, s3_region, s3_secret, disk_percent, schedule, max_pause_seconds, drill,
+    keep_in_cluster, former_locations,
 });
 
 impl From<v1::RebalanceGoal> for RebalanceGoal {

@@ -18,6 +18,7 @@ mod commands;
 mod configs;
 mod console;
 mod contract;
+mod copies;
 mod data;
 mod deployments;
 mod examples;
@@ -205,6 +206,7 @@ fn data_tests() -> Vec<MachineTest> {
         postgres::a_database_fails_over_with_all_rows_of_its_backup,
         postgres::a_dependent_waits_until_the_database_has_initialized,
         backup_holders::backups_survive_full_disks_and_a_deleted_copy,
+        copies::a_clone_has_the_data_and_reaches_nothing,
         survival::a_pause_ends_at_its_limit_and_when_the_agent_dies,
         survival::a_second_disk_is_monitored_and_gets_a_file_back_without_a_stop,
         volumes::a_volume_is_restored_and_moves_to_another_node,
@@ -231,6 +233,11 @@ fn slow_project_tests() -> Vec<MachineTest> {
         projects::installer::the_installer_runs_and_a_dry_run_changes_nothing,
         projects::django::an_upgrade_under_load_runs_no_task_or_migration_twice,
         projects::django::a_release_with_a_missing_column_is_rolled_back,
+        projects::django::a_rehearsal_stops_a_migration_that_fails_on_real_rows,
+        copies::drills_detect_ten_faults,
+        copies::drills_pass_for_django,
+        copies::drills_pass_for_gitea_prometheus_and_a_registry,
+        copies::drills_pass_for_wordpress,
         projects::containers::ports_pass_to_a_run_and_to_another_project,
         projects::containers::docker_run_joins_exactly_one_network,
         projects::containers::a_kept_container_passes_every_guard_after_a_reboot,
@@ -259,6 +266,7 @@ fn slow_tests() -> Vec<MachineTest> {
         manual::project_recovery::three_machines_survive_the_loss_of_masters_and_nodes,
         manual::project_recovery::a_project_outlives_two_homes,
         manual::project_recovery::three_machines_are_rebuilt,
+        manual::project_recovery::three_commands_rebuild_a_site_from_its_bucket,
         manual::project_recovery::machines_return_from_snapshots_and_clones_stop,
         outages::site::a_rolling_reboot_behind_haproxy_loses_nothing,
         outages::site::power_losses_behind_keepalived_lose_no_row,

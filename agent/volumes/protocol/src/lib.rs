@@ -64,7 +64,7 @@ impl std::fmt::Debug for KnownKey {
     }
 }
 
-/// A repository in restic's format. It does not implement `Debug`, because it contains a password.
+/// A repository in restic's format. Its `Debug` output omits the passwords.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RepositoryConfig {
     /// `cluster`, an absolute directory path, or `s3://BUCKET/PREFIX`.
@@ -79,6 +79,12 @@ pub struct RepositoryConfig {
     /// Only for the repository in the cluster.
     #[serde(default)]
     pub rotated: RotatedRepositories,
+}
+
+impl std::fmt::Debug for RepositoryConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.location)
+    }
 }
 
 /// The repositories of the cluster keys after the first, each in a directory of the first key's repository.
@@ -145,6 +151,8 @@ pub enum RepositoryOperation {
     /// Checks that the repository has all the data of every backup in the scope. Then reads back a random sample of
     /// about `sample_bytes` from the latest backup of each replica, and returns those backups.
     Verify { scope: BackupScope, sample_bytes: u64 },
+    /// Copies the backups in the scope that the other repository lacks.
+    Upload { to: Box<RepositoryConfig>, scope: BackupScope },
     /// Saves directories in order to copy their volumes. `Restore` can restore them, but `List` does not show them.
     SaveCopy { node: String, volumes: Vec<VolumeDirectory> },
     /// Deletes what `SaveCopy` has saved.

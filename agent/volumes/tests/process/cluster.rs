@@ -204,3 +204,18 @@ fn the_last_backup_before_a_loss_stays_until_new_backups_need_its_space() {
     }
     assert_eq!(cluster.prune(1, MIB), [latest]);
 }
+
+#[test]
+fn an_upload_copies_each_backup_once_and_keeps_its_id() {
+    let mut cluster = ClusterFixture::new();
+    let to = Box::new(in_directory(&cluster.site.repository(), "secret"));
+    let scope = BackupScope { cluster: replica().cluster, untagged_since: 0 };
+    let upload = RepositoryOperation::Upload { to, scope };
+    cluster.save(2);
+    cluster.run(upload.clone());
+    cluster.rotate_key();
+    let saved = cluster.save(1);
+    cluster.run(upload);
+    assert_eq!((saved.len(), cluster.site.backups()), (3, saved.clone()));
+    cluster.site.assert_restores(&saved[0]);
+}

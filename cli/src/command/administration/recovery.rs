@@ -2,9 +2,11 @@
 //!
 //! See `skein-master restore` for the restore itself. The masters decide what happens to each instance.
 
+mod rebuild;
+
 use skein_common::event::EventReason;
 use skein_output::{OutputFormat, text};
-use skein_proto::v1::{RecoveryAction, RecoveryFinding, Severity};
+use skein_proto::v1::{FinishRecoveryRequest, Image, RecoveryAction, RecoveryFinding, Severity};
 
 use crate::{app::App, failure::Failure};
 
@@ -20,6 +22,7 @@ pub enum RecoverySubcommand {
     Ls(LsArgs),
     Finish(FinishArgs),
     Confirm(ConfirmArgs),
+    Rebuild(rebuild::RebuildArgs),
 }
 
 /// List differences from the backup and how skein recovery finish would resolve them
@@ -61,6 +64,7 @@ pub async fn run(app: &App, command: RecoverySubcommand) -> Result<(), Failure> 
     match command {
         RecoverySubcommand::Ls(LsArgs {}) => list(app).await,
         RecoverySubcommand::Finish(FinishArgs { discard, reopen }) => finish(app, discard, reopen).await,
+        RecoverySubcommand::Rebuild(args) => Box::pin(rebuild::run(app, &args)).await,
         RecoverySubcommand::Confirm(ConfirmArgs {}) => {
             let count = app.api.confirm_tokens().await?;
             app.report(&format!("{} confirmed.\n", text::count(count as usize, "token")))
@@ -78,6 +82,20 @@ fn warn_of_suspended_tokens(app: &App, count: u32) {
     }
 }
 
+/// The pushed images and project files that services need, and no node has.
+async fn missing_images(app: &App) -> Vec<Image> {
+    let mut images = app.api.images(None).await.unwrap_or_default();
+    images.retain(|image| !image.services.is_empty());
+    // After a rebuild, only a rollback would use the lost version.
+    let is_missing = |image: &&Image| {
+        let mut versions =
+            images.iter().filter(|other| other.name == image.name && other.stack == image.stack);
+        let pushed = text::instant(image.pushed_at.as_ref());
+        !versions.any(|other| !other.nodes.is_empty() && text::instant(other.pushed_at.as_ref()) >= pushed)
+    };
+    images.iter().filter(is_missing).cloned().collect()
+}
+
 async fn list(app: &App) -> Result<(), Failure> {
     let recovery = app.api.recovery().await?;
     app.print_list(&recovery.findings)?;
@@ -86,22 +104,11 @@ async fn list(app: &App) -> Result<(), Failure> {
         app.terminal.note(NOT_OPEN);
         return Ok(());
     };
-    let mut images = app.api.images(None).await.unwrap_or_default();
-    images.retain(|image| !image.services.is_empty());
-    for image in &images {
-        // After a rebuild, only a rollback would use the lost version.
-        let mut versions =
-            images.iter().filter(|other| other.name == image.name && other.stack == image.stack);
-        let pushed = text::instant(image.pushed_at.as_ref());
-        if !versions.any(|other| !other.nodes.is_empty() && text::instant(other.pushed_at.as_ref()) >= pushed)
-        {
-            app.terminal.print_stderr(&format!(
-                "warning: no node has the pushed image {} of {}: deploy stack {} again with --build",
-                image.name,
-                image.services.join(", "),
-                image.stack
-            ));
-        }
+    for Image { name, services, stack, .. } in missing_images(app).await {
+        app.terminal.print_stderr(&format!(
+            "warning: no node has the pushed image {name} of {}: deploy stack {stack} again with --build",
+            services.join(", ")
+        ));
     }
     let backup = format!(
         "The restored state dates from {}. Scheduled runs that were due since then will be skipped.",
@@ -121,7 +128,8 @@ async fn list(app: &App) -> Result<(), Failure> {
 async fn finish(app: &App, discard: bool, reopen: bool) -> Result<(), Failure> {
     let recovery = app.api.recovery().await?;
     let was_open = recovery.backup_created_at.is_some();
-    let findings = app.api.finish_recovery(discard, reopen).await?;
+    let findings =
+        app.api.finish_recovery(FinishRecoveryRequest { discard, reopen, resume_backups: false }).await?;
     warn_of_suspended_tokens(app, recovery.suspended_tokens);
     if was_open {
         // After a rebuild, this event says that volume backups wait for a confirmation.

@@ -5,7 +5,8 @@
 mod forget;
 mod prune;
 mod relocate;
-mod restore;
+pub mod restore;
+pub mod stack;
 pub mod undeployed;
 
 use std::{cmp::Reverse, time::Duration};
@@ -128,11 +129,11 @@ pub struct PromoteArgs {
     pub accept_data_loss: bool,
 }
 
-/// Back up the volumes of one replica or of all replicas of a service
+/// Back up the volumes of a replica, a service or a whole stack
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein volume backup shop_db\n  skein volume backup shop_db.1")]
 pub struct BackupArgs {
-    /// Service, or a replica such as db.1
+    /// Stack, service, or a replica such as db.1
     #[arg(add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
     /// Back up new volumes even though backups of earlier data exist; retention then also deletes those. After
@@ -141,13 +142,13 @@ pub struct BackupArgs {
     pub fresh_start: bool,
 }
 
-/// List volume backups, optionally for one service or replica
+/// List volume backups, optionally for one stack, service or replica
 ///
 /// The table also has the restore points that are volumes on a node: the originals of moves, and replaced data.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein volume backups shop_db.1\n  skein volume backups -o wide")]
 pub struct BackupsArgs {
-    /// Service, or a replica such as db.1
+    /// Stack, service, or a replica such as db.1
     #[arg(default_value = "", hide_default_value = true, add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
     /// Include the backups that other clusters have saved in the same location
@@ -222,7 +223,12 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
             );
             app.report(&format!("{name} continues on {node}\n"))
         }
-        VolumeSubcommand::Backup(args) => back_up(app, &args.target, args.fresh_start).await,
+        VolumeSubcommand::Backup(args) => match back_up(app, &args.target, args.fresh_start).await {
+            Err(failure) if !args.fresh_start && stack::is_meant(app, &args.target, &failure).await => {
+                Box::pin(stack::back_up(app, &args.target, false)).await
+            }
+            result => result,
+        },
         VolumeSubcommand::Backups(args) => list_backups(app, &args).await,
         VolumeSubcommand::Restore(args) => restore::run(app, &args).await,
         VolumeSubcommand::Forget(args) => forget::run(app, args).await,
@@ -374,6 +380,14 @@ async fn list_backups(app: &App, args: &BackupsArgs) -> Result<(), Failure> {
         app.api.restore_points(ListVolumeBackupsRequest { target, all_clusters, with_copies }).await?;
     listed.backups.append(&mut listed.copies);
     listed.backups.sort_by_key(|one| Reverse(text::instant(one.created_at.as_ref())));
+    if listed.backups.is_empty()
+        && !args.target.is_empty()
+        && let Ok(of_stack) = app.api.stack_backups(&args.target).await
+        && !of_stack.backups.is_empty()
+    {
+        warn(app, &of_stack.warnings);
+        return app.print_list(&of_stack.backups);
+    }
     app.print_list(&listed.backups)?;
     if listed.other_clusters_backups > 0 {
         let count = listed.other_clusters_backups;

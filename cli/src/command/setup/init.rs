@@ -10,6 +10,7 @@ use crate::{
         address,
         checks::MachineRoles,
         ranges::RangeArgs,
+        restore::RestoreSource,
         setup::{MachineArgs, MachineSetup, join_token},
         unit::Installation,
     },
@@ -34,12 +35,15 @@ pub struct InitArgs {
     pub network_mode: Option<String>,
     #[command(flatten)]
     pub ranges: RangeArgs,
+    #[command(flatten)]
+    pub source: RestoreSource,
 }
 
 /// # Errors
 /// When a check fails, or the machine is not ready in time.
 pub async fn run(terminal: &Terminal, timeout: Duration, args: &InitArgs) -> Result<(), Failure> {
-    let InitArgs { machine: args, network_mode, ranges } = args;
+    let InitArgs { machine: args, network_mode, ranges, source } = args;
+    let source = source.restore_from.is_some().then_some(source);
     let mut host = Installation::lock()?;
     let is_new = !host.has_master();
     if is_new && host.has_node() {
@@ -68,7 +72,7 @@ pub async fn run(terminal: &Terminal, timeout: Duration, args: &InitArgs) -> Res
     let routed = is_new && host.master.settings.get("network-mode") == Some("routed");
     let roles = MachineRoles { master: true, node: !args.master_only, routed };
     let ranges = Some(ranges.choose()?);
-    let setup = MachineSetup { terminal, args, timeout, roles, name, address, token: None, ranges };
+    let setup = MachineSetup { terminal, args, timeout, roles, name, address, token: None, ranges, source };
     setup.run(&mut host, Vec::new()).await?;
     if address::is_loopback(&setup.address) {
         terminal.note("other machines cannot join, because this is a loopback address");
@@ -92,7 +96,9 @@ pub async fn run(terminal: &Terminal, timeout: Duration, args: &InitArgs) -> Res
     } else {
         terminal.note("to add machines: skein cluster join-token master, or skein cluster join-token node");
     }
-    terminal
-        .note("next: run skein compose up -d in your project, or skein stack deploy -c compose.yaml NAME");
+    terminal.note(match source {
+        Some(_) => "next: join the other machines, and run skein recovery rebuild",
+        None => "next: run skein compose up -d in your project, or skein stack deploy -c compose.yaml NAME",
+    });
     Ok(())
 }

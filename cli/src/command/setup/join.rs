@@ -105,7 +105,8 @@ pub async fn run(terminal: &Terminal, timeout: Duration, args: &JoinArgs) -> Res
     let roles = MachineRoles { master, node: !args.master_only, routed };
     let (name, token) =
         offer.as_ref().map_or((name, None), |offer| (offer.name.clone(), Some(target.as_str())));
-    let setup = MachineSetup { terminal, args, timeout, roles, name, address, token, ranges: None };
+    let setup =
+        MachineSetup { terminal, args, timeout, roles, name, address, token, ranges: None, source: None };
     let mut results = Vec::new();
     if let Some(offer) = &offer {
         let now = text::now();

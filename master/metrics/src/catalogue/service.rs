@@ -14,7 +14,7 @@ use skein_master_state::{
     ClusterState,
     state::Service,
     status::{ServiceStatus, last_oom_kill},
-    storage::{copies::DrillOutcome, mirrors::protocol::Progress},
+    storage::{copies::DrillOutcome, mirrors::protocol::Progress, volume_tasks::VolumeWork},
 };
 
 use super::{ClusterFacts, QUANTILES, SampleCollector, cores, float, seconds_since, service_labels};
@@ -23,6 +23,11 @@ use super::{ClusterFacts, QUANTILES, SampleCollector, cores, float, seconds_sinc
 const RECENT_KILL: Duration = Duration::from_mins(10);
 
 pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
+    let uploads =
+        facts.state.volume_tasks().all().filter(|task| task.work == VolumeWork::Upload && !task.is_active());
+    let has_failed = uploads.max_by_key(|task| task.deadline).is_some_and(|task| !task.problem.is_empty());
+    let is_uploading = facts.state.settings().config.volume_backups.uploads();
+    samples.put_bool("skein_volume_upload_failed", &MetricLabels::default(), is_uploading && has_failed);
     if let Some(task) = facts.state.volume_tasks().last_verification() {
         let none = MetricLabels::default();
         samples.put_bool("skein_volume_verification_failed", &none, !task.problem.is_empty());

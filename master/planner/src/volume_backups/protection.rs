@@ -8,6 +8,7 @@ use skein_common::{NodeId, Timestamp, instance::Slot};
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataNeed, NodeData, Service},
+    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
 
 /// The backups of one volume or host path.
@@ -81,10 +82,13 @@ impl BackupGap {
 #[must_use]
 pub fn backup_copies(state: &ClusterState, node: NodeId, at: Timestamp) -> u32 {
     let config = &state.settings().config.volume_backups;
-    match config.is_in_cluster() {
-        true => state.holders_of_backup(at).map(|holder| u32::from(holder.id != node)).sum(),
-        false => u32::from(config.location.is_some()),
-    }
+    let is_copied = |task: &VolumeTask| {
+        task.work == VolumeWork::Upload && task.step == TaskStep::Succeeded && at < task.created_at
+    };
+    let is_outside = config.outside().is_some()
+        && (!config.uploads() || state.volume_tasks().all().map(AsRef::as_ref).any(is_copied));
+    let holders = state.holders_of_backup(at).filter(|_| config.saves_in_cluster());
+    holders.map(|holder| u32::from(holder.id != node)).sum::<u32>() + u32::from(is_outside)
 }
 
 /// The protection of each source in the node's `data` that a deployed service needs.

@@ -90,6 +90,14 @@ impl VolumePlanner {
         }
     }
 
+    /// Whether the node is up, and lacks the data of none of the cluster's own backups.
+    #[must_use]
+    pub fn needs_no_restore(&self, node: NodeId, backups: &[Snapshot]) -> bool {
+        let own: Vec<_> = backups.iter().filter(|backup| backup.is_local(&self.state)).collect();
+        let node = self.state.node(node).filter(|node| node.liveness == Liveness::Ready);
+        node.is_some_and(|node| of_rebuilt_node(&self.state, node, &own).is_empty())
+    }
+
     /// `backups` is the content of the repository.
     ///
     /// # Errors
@@ -214,11 +222,27 @@ fn of_rebuilt_node(state: &ClusterState, node: &Node, backups: &[&Snapshot]) -> 
         }
     }
     let needed = latest.into_values().filter(|(replica, backup)| {
-        backup.node == node.description.name
+        let inherits = || {
+            replica.node(state).and_then(|id| state.node(id)).is_none()
+                && heir(state, &backup.node, backups) == Some(node.id)
+        };
+        (backup.node == node.description.name || inherits())
             && true_date(backup) < Some(node.created_at)
             && !is_settled(state, replica)
     });
     needed.map(|(replica, _)| replica).collect()
+}
+
+/// The node of a rebuilt cluster that takes the data of a lost one whose name is not in use. Each lost name gets another
+/// node, as far as possible, so that the data stays spread as it was.
+fn heir(state: &ClusterState, name: &str, backups: &[&Snapshot]) -> Option<NodeId> {
+    let rebuilt_at = state.nodes().map(|node| node.created_at).min()?;
+    let lost: BTreeSet<_> =
+        backups.iter().filter(|one| one.created_at < rebuilt_at).map(|one| one.node.as_str()).collect();
+    let mut nodes: Vec<_> = state.nodes().map(|node| (node.description.name.as_str(), node.id)).collect();
+    nodes.sort_by_key(|(name, _)| (lost.contains(name), *name));
+    let mut orphans = lost.iter().filter(|lost| nodes.iter().all(|(name, _)| name != *lost));
+    Some(nodes[orphans.position(|lost| *lost == name)? % nodes.len()].1)
 }
 
 /// Whether the replica has continued on a node whose data a restore of its former machine must not replace.

@@ -26,7 +26,7 @@ const COMPARE_EVERY: Duration = Duration::from_hours(1);
 const REFILL_EVERY: Duration = Duration::from_mins(1);
 const RETRY_EVERY: Duration = Duration::from_mins(10);
 
-const fn adds_data(task: &VolumeTask) -> bool {
+pub(super) const fn adds_data(task: &VolumeTask) -> bool {
     match &task.work {
         VolumeWork::Restore(restore) => restore.saves_first,
         work => matches!(work, VolumeWork::Backup { .. } | VolumeWork::Copy(_)),
@@ -50,7 +50,7 @@ pub(super) fn early_deletion(deleted: &[Snapshot]) -> String {
 
 impl VolumePlanner {
     pub(super) fn is_in_cluster(&self) -> bool {
-        self.state.settings().config.volume_backups.is_in_cluster()
+        self.state.settings().config.volume_backups.saves_in_cluster()
     }
 
     /// The nodes that are connected and not down.
@@ -71,7 +71,11 @@ impl VolumePlanner {
     pub(super) fn awaits_holders(&self, task: &VolumeTask) -> bool {
         let may_connect =
             |node: &Node| node.liveness != Liveness::Down && self.now < task.created_at + CONNECTED_WITHIN;
+        // A replication waits for an upload, which may take hours. A backup then goes outside.
+        let is_uploading =
+            self.tasks.active().any(|one| one.work == VolumeWork::Upload && one.step != TaskStep::Queued);
         self.is_in_cluster()
+            && !is_uploading
             && (adds_data(task) || is_prune(task))
             && (self.absent_holders().any(may_connect) || (self.lacks_holders() && self.is_replicating()))
     }
@@ -89,8 +93,9 @@ impl VolumePlanner {
             node.liveness == Liveness::Down && (is_awaited || node.liveness_at + REPLACE_AFTER <= self.now)
         };
         // A failed write may have reached only one holder, or have found one full or empty.
-        let failed =
-            self.latest_finished(|task| task.step == TaskStep::Failed && task.work != VolumeWork::Replicate);
+        let failed = self.latest_finished(|task| {
+            task.step == TaskStep::Failed && !matches!(task.work, VolumeWork::Replicate | VolumeWork::Upload)
+        });
         let is_due = is_awaited
             || failed.is_some_and(|task| is_news(task.deadline))
             || last.is_none_or(|last| last.deadline + self.interval_after(last) <= self.now);
@@ -115,6 +120,7 @@ impl VolumePlanner {
     /// Whether a failed backup may have filled the budget, so that scheduled ones would fail until the next prune.
     pub(super) fn awaits_cleanup(&self) -> bool {
         self.due_prune_for_space().is_some()
+            && !self.state.settings().config.volume_backups.uploads()
             && write_targets(&self.state).is_ok()
             && self.latest_finished(adds_data).is_some_and(|task| task.step == TaskStep::Failed)
             // The prune could wait for hours.
@@ -132,7 +138,7 @@ impl VolumePlanner {
     }
 
     /// Ignores tasks that a wrong clock has dated in the future.
-    fn latest_finished(&self, is_wanted: impl Fn(&VolumeTask) -> bool) -> Option<&VolumeTask> {
+    pub(super) fn latest_finished(&self, is_wanted: impl Fn(&VolumeTask) -> bool) -> Option<&VolumeTask> {
         let finished = self.tasks.all().filter(|task| !task.is_active() && task.deadline <= self.now);
         finished.map(AsRef::as_ref).filter(|task| is_wanted(task)).max_by_key(|task| task.deadline)
     }
@@ -141,7 +147,7 @@ impl VolumePlanner {
         self.tasks.active().any(|task| task.work == VolumeWork::Replicate)
     }
 
-    fn holds(&self, node: &Node) -> bool {
+    pub(super) fn holds(&self, node: &Node) -> bool {
         self.state.settings().backup_holders.nodes.contains(&node.id)
     }
 

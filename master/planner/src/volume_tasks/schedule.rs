@@ -15,7 +15,7 @@ use skein_master_state::{
 
 use super::{
     ReplicaKey, Transition, VolumePlanner, change, holders::write_targets, is_restore, replaces_volumes,
-    sharers, shortened,
+    sharers, shortened, upload::may_upload,
 };
 use crate::{node_loss::lost_replicas, volume_backups::due};
 
@@ -144,13 +144,23 @@ impl VolumePlanner {
             return None;
         }
         self.state.settings().config.volume_backups.location.as_ref()?;
-        if self.state.may_share_backups() || (self.is_in_cluster() && write_targets(&self.state).is_err()) {
-            return self.due_verification();
-        }
-        let prune = self.state.services().find_map(|service| self.due_prune(service));
-        prune
-            .or_else(|| self.due_prune_for_space())
-            .or_else(|| self.due_prune_of_copies())
+        let prunes =
+            !self.state.may_share_backups() && (!self.is_in_cluster() || write_targets(&self.state).is_ok());
+        let prune = || {
+            let own = self.state.services().find_map(|service| self.due_prune(service, false));
+            own.or_else(|| self.due_prune_for_space()).or_else(|| self.due_prune_of_copies())
+        };
+        let upload = self.due_upload();
+        let first = upload.clone().filter(|_| !self.has_just_uploaded());
+        first
+            .or_else(|| {
+                self.state
+                    .services()
+                    .filter(|_| may_upload(&self.state))
+                    .find_map(|one| self.due_prune(one, true))
+            })
+            .or_else(|| prunes.then(prune).flatten())
+            .or(upload)
             .or_else(|| self.due_verification())
     }
 
@@ -191,12 +201,15 @@ impl VolumePlanner {
     }
 
     /// After a backup, once a day or, in the cluster, twice an hour. Not while a replica may still need an old backup.
-    fn due_prune(&self, service: &Service) -> Option<(VolumeWork, NodeId)> {
+    fn due_prune(&self, service: &Service, of_uploads: bool) -> Option<(VolumeWork, NodeId)> {
         self.state.backup_policy(service).filter(BackupPolicy::is_scheduled)?;
-        let (work, (at, node)) =
-            (VolumeWork::Prune { service: Some(service.id) }, self.latest_backup(service)?);
+        let (at, node) = self.latest_backup(service)?;
+        let work = match of_uploads {
+            true => VolumeWork::PruneOutside { service: service.id },
+            false => VolumeWork::Prune { service: Some(service.id) },
+        };
         // An hour less than a day, so that a nightly backup does not miss the prune by seconds.
-        let interval = if self.is_in_cluster() { HOUR / 2 } else { DAY - HOUR };
+        let interval = if self.is_in_cluster() && !of_uploads { HOUR / 2 } else { DAY - HOUR };
         let since = self.last_run(&work).map_or(service.created_at, |last| last.created_at + interval);
         let is_waiting = self.state.instances_of(service.id).filter(|one| one.is_live()).any(|one| {
             let known = self.state.volumes().backups_of(service.id, one.slot);

@@ -50,6 +50,7 @@ impl Api {
         let complete = services.sessions.dispatch.holdings.complete(Instant::now());
         let (state, compared) = self.compare(&services).await?;
         if state.recovery().is_none() {
+            self.resume_backups(request.get_ref()).await?;
             return Ok(Response::new(v1::FinishRecoveryResponse::default()));
         }
         let late = late_nodes(&state, &complete);
@@ -72,7 +73,16 @@ impl Api {
             committed.outcome.map_err(CallError::from)?;
         }
         write.run(&self.store, CommandKind::Recovery(compared.finish())).await?;
+        self.resume_backups(request.get_ref()).await?;
         Ok(Response::new(v1::FinishRecoveryResponse { findings }))
+    }
+
+    async fn resume_backups(&self, request: &v1::FinishRecoveryRequest) -> Result<(), CallError> {
+        if request.resume_backups {
+            let write = RequestValidator::default().write(String::new(), false, &())?;
+            write.run(&self.store, CommandKind::Recovery(RecoveryCommand::ResumeBackups)).await?;
+        }
+        Ok(())
     }
 
     /// Returns the number of tokens that have become valid.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skein_common::{
     FieldViolation, Revision, ServiceId, Violations, cluster::ClusterConfig, service::ServiceSpec,
 };
-use skein_master_state::{ClusterState, CommandKind, Rejection, command::ObjectKind};
+use skein_master_state::{ClusterState, CommandKind, FeatureLevel, Rejection, command::ObjectKind};
 use skein_proto::v1;
 
 use super::{
@@ -103,7 +103,8 @@ impl Api {
     ) -> Result<WriteResult, CallError> {
         let fields = match change {
             ObjectUpdate::Whole(config) => {
-                check_new_ranges(&self.store.snapshot(), &config)?;
+                self.store.linearize().await?;
+                let config = checked_settings(&self.store.snapshot(), &config)?;
                 return self.run_checked(write, CommandKind::ConfigureCluster { expected, config }).await;
             }
             ObjectUpdate::Fields(fields) => fields,
@@ -116,8 +117,7 @@ impl Api {
             if let Some(written) = write.original_result(state.clone()) {
                 return Ok(written);
             }
-            let config = changed_config(&fields, &settings.config)?;
-            check_new_ranges(&state, &config)?;
+            let config = checked_settings(&state, &*changed_config(&fields, &settings.config)?)?;
             let read = expected.or(Some(settings.modified_revision));
             let kind = CommandKind::ConfigureCluster { expected: read, config };
             match self.run_checked(&write.turn(turn), kind).await {
@@ -126,6 +126,16 @@ impl Api {
             }
         }
     }
+}
+
+/// Records the backup location that the settings replace, so that its backups stay reachable.
+fn checked_settings(state: &ClusterState, config: &ClusterConfig) -> Result<Arc<ClusterConfig>, Violations> {
+    check_new_ranges(state, config)?;
+    let mut config = config.clone();
+    if state.level() >= FeatureLevel::EIGHTH {
+        config.volume_backups = config.volume_backups.replacing(&state.settings().config.volume_backups);
+    }
+    Ok(Arc::new(config))
 }
 
 /// Nodes route the ranges into the cluster, so they would lose contact with a node whose address is in one.

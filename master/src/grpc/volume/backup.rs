@@ -60,6 +60,8 @@ pub(super) async fn back_up(
                     .await?;
                 let mut backup = done.of(TaskStep::Saving)?.backups.pop().unwrap_or_default();
                 backup.warnings.extend(unsaved_data(&volumes.planner().state, (service, slot)));
+                let on_progress = |progress| caller.progress(response(News::Progress(progress)));
+                backup.warnings.extend(Box::pin(volumes.upload(on_progress)).await);
                 Ok(backup)
             };
             let news = saving.await.map_or_else(|error| News::Error(error.to_string()), News::Backup);
@@ -78,7 +80,8 @@ pub(super) async fn list(
     let selector = BackupSelector::parse(state, &target);
     let replicas = replicas(state, &target).unwrap_or_default();
     let near = replicas.iter().find_map(|replica| replica.node(state));
-    let mut backups = leader.volumes.list(&selector.service, selector.slot, near).await?;
+    let v1::VolumeTaskResult { mut backups, unreadable_locations, .. } =
+        leader.volumes.listing(&selector.service, selector.slot, near).await?;
     backups.retain(|backup| selector.admits(state, &snapshot(backup)));
     let snapshots: Vec<_> = backups.iter().map(snapshot).collect();
     // A service that was just deployed has got its instances, and perhaps its first backup, in the meantime.
@@ -87,12 +90,21 @@ pub(super) async fn list(
         state.services().filter(|one| snapshots.iter().any(|backup| backup.service == one.spec.name));
     let slots =
         services.flat_map(|one| state.volumes().known_slots(one.id).into_iter().map(|slot| (one.id, slot)));
-    let warnings = slots.filter_map(|replica| unrestored(&state, replica, &snapshots)).collect();
+    let unread =
+        unreadable_locations.iter().map(|(location, cause)| format!("cannot read {location}: {cause}"));
+    let warnings =
+        slots.filter_map(|replica| unrestored(&state, replica, &snapshots)).chain(unread).collect();
     backups.retain(|backup| request.all_clusters || snapshot(backup).is_local(&state));
     let other_clusters_backups = u32::try_from(snapshots.len() - backups.len()).unwrap_or(u32::MAX);
     let copies = if request.with_copies { node_copies(leader, &state, &selector).await } else { Vec::new() };
     let copies = copies.iter().map(copy_to_wire).collect();
-    Ok(v1::ListVolumeBackupsResponse { backups, copies, warnings, other_clusters_backups })
+    Ok(v1::ListVolumeBackupsResponse {
+        backups,
+        copies,
+        warnings,
+        other_clusters_backups,
+        unreadable_locations,
+    })
 }
 
 pub(super) async fn verify(

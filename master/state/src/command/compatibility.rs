@@ -50,10 +50,18 @@ pub fn required_level(command: &Command) -> FeatureLevel {
             FeatureLevel::EIGHTH
         }
         CommandKind::Plan(plan) => level_of_plan(plan),
+        CommandKind::ConfigureCluster { config, .. }
+            if config.volume_backups.keep_in_cluster.is_some()
+                || !config.volume_backups.former_locations.is_empty() =>
+        {
+            FeatureLevel::EIGHTH
+        }
         CommandKind::AbandonNode { id: _, expected: _ }
         | CommandKind::ControlRollout { control: RolloutControl::Revert { .. }, .. }
         | CommandKind::Data(DataCommand::Release(_))
-        | CommandKind::Recovery(RecoveryCommand::SuspendTokens | RecoveryCommand::ConfirmTokens)
+        | CommandKind::Recovery(
+            RecoveryCommand::SuspendTokens | RecoveryCommand::ConfirmTokens | RecoveryCommand::ResumeBackups,
+        )
         | CommandKind::Access(AccessCommand::SetSecret { keeps_results: true, .. }) => FeatureLevel::EIGHTH,
         CommandKind::Access(_)
         | CommandKind::Alerts(_)
@@ -112,6 +120,7 @@ fn level_of_plan(plan: &Plan) -> FeatureLevel {
 
 const fn level_of_work(work: &VolumeWork) -> FeatureLevel {
     match work {
+        VolumeWork::Upload | VolumeWork::PruneOutside { service: _ } => FeatureLevel::EIGHTH,
         VolumeWork::Restore(restore) if restore.saves_first => FeatureLevel::EIGHTH,
         _ if matches!(work.source(), Some(source) if source.is_foreign) => FeatureLevel::EIGHTH,
         VolumeWork::Move(work) if !work.awaited.is_empty() => FeatureLevel::EIGHTH,

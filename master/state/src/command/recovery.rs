@@ -46,6 +46,8 @@ pub enum RecoveryCommand {
     SuspendTokens,
     /// Makes the suspended tokens valid again.
     ConfirmTokens,
+    /// A user has confirmed that the original of this rebuilt cluster no longer uses the backup location.
+    ResumeBackups,
 }
 
 /// An instance that runs on a node and that the restored state does not know.

@@ -85,6 +85,12 @@ pub enum VolumeWork {
     Verify,
     /// The leader chooses the holders of the repository in the cluster, and copies the files that they lack.
     Replicate,
+    /// Copies the state, and the backups in the cluster, to the outside location.
+    Upload,
+    /// Applies the service's retention to those copies.
+    PruneOutside {
+        service: ServiceId,
+    },
     /// Deletes all backups of the service with this name.
     Forget {
         service: String,
@@ -211,7 +217,8 @@ impl VolumeWork {
             Self::Restore(_) | Self::Extract { .. } => "restore",
             Self::Copy(_) => "copy",
             Self::Move(_) => "move",
-            Self::Prune { .. } => "prune",
+            Self::Prune { .. } | Self::PruneOutside { .. } => "prune",
+            Self::Upload => "upload",
             Self::Verify => "verify",
             Self::Forget { .. } => "forget",
             Self::Replicate => "replicate",
@@ -241,7 +248,15 @@ impl VolumeWork {
 
     #[must_use]
     pub const fn is_maintenance(&self) -> bool {
-        matches!(self, Self::Prune { .. } | Self::Verify | Self::Replicate | Self::Forget { .. })
+        matches!(
+            self,
+            Self::Prune { .. }
+                | Self::Verify
+                | Self::Replicate
+                | Self::Forget { .. }
+                | Self::Upload
+                | Self::PruneOutside { .. }
+        )
     }
 }
 

@@ -47,11 +47,14 @@ pub async fn empty_servers(machines: &MachineSet) -> Result<(Machine, [Machine; 
     share_packages(machines, "sshd")?;
     let laptop = machines.add_without_skein("laptop", 9).await?;
     laptop.run(LAPTOP).await?;
-    let add = async |name, number| {
-        let machine = machines.add_without_skein(name, number).await?;
-        machine.run(SERVER).await.map(|_| machine)
-    };
+    let add = |name, number| empty_server(machines, name, number);
     Ok((laptop, tokio::try_join!(add("a", 1), add("b", 2), add("c", 3))?.into()))
+}
+
+/// A further server, which accepts the laptop of [`empty_servers`].
+pub async fn empty_server(machines: &MachineSet, name: &str, number: u8) -> Result<Machine> {
+    let machine = machines.add_without_skein(name, number).await?;
+    machine.run(SERVER).await.map(|_| machine)
 }
 
 /// Creates the cluster as the README does, which logs the laptop in.

@@ -16,7 +16,7 @@ use skein_tests::{
 };
 
 use super::LIMIT;
-use crate::s3_server;
+use crate::{install::over_ssh, s3_server};
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/manual/project_recovery");
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
@@ -45,14 +45,32 @@ pub async fn machines_return_from_snapshots_and_clones_stop() -> Result<()> {
     run("snapshots.steps", 3).await
 }
 
+/// The new servers have other names and addresses, and the laptop keeps only the key and the project's source.
+pub async fn three_commands_rebuild_a_site_from_its_bucket() -> Result<()> {
+    let set = MachineSet::new()?;
+    share_files(&set)?;
+    let (laptop, [a, b, c]) = over_ssh::empty_servers(&set).await?;
+    let machines = [laptop, a, b, c];
+    follow("bucket-before.steps", &machines).await?;
+    try_join_all(machines[1..].iter().map(Machine::wipe)).await?;
+    let add = |name, number| over_ssh::empty_server(&set, name, number);
+    let ([laptop, ..], (d, e, f)) = (machines, tokio::try_join!(add("d", 4), add("e", 5), add("f", 6))?);
+    follow("bucket-after.steps", &[laptop, d, e, f]).await?;
+    set.passed();
+    Ok(())
+}
+
 async fn run(file: &str, count: u8) -> Result<()> {
     let set = MachineSet::new()?;
     share_files(&set)?;
-    let buckets = set.shared().join("buckets");
-    fs::create_dir_all(buckets.join("shop"))?;
-    fs::write(set.shared().join("s3-endpoint"), s3_server::start(&buckets, &set.test_address()))?;
     let machines =
         try_join_all((1..=count).map(async |number| set.add(&format!("n{number}"), number).await)).await?;
+    follow(file, &machines).await?;
+    set.passed();
+    Ok(())
+}
+
+async fn follow(file: &str, machines: &[Machine]) -> Result<()> {
     let steps = fs::read_to_string(Path::new(FILES).join(file))?;
     for (number, line) in
         (1..).zip(steps.lines()).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
@@ -65,7 +83,6 @@ async fn run(file: &str, count: u8) -> Result<()> {
         });
         try_join_all(on_each).await?;
     }
-    set.passed();
     Ok(())
 }
 
@@ -75,6 +92,9 @@ fn share_files(set: &MachineSet) -> Result<()> {
     let busybox = tools::unpacked("bin/busybox", "busybox")
         .or_else(|_| tools::unpacked("usr/bin/busybox", "busybox"))?;
     fs::copy(busybox, shared.join("shop/app/busybox"))?;
+    let buckets = shared.join("buckets");
+    fs::create_dir_all(buckets.join("shop"))?;
+    fs::write(shared.join("s3-endpoint"), s3_server::start(&buckets, &set.test_address()))?;
     let clock = WallClock::new(set, "wrong")?;
     clock.set(30)?;
     fs::write(shared.join("a-month-ahead"), clock.environment())?;

@@ -11,7 +11,7 @@ use skein_tests::{
 
 use super::{LIMIT, ready};
 
-const STEPS: &str = "Steps";
+const STEPS: &str = "Rebuild step by step";
 const COMPOSE: &str = "services:
   db:
     image: skein-sample:v1

@@ -1,6 +1,6 @@
 //! `skein backup enable` and `disable`: the cluster's schedule for the data of services without a backup policy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::builder::NonEmptyStringValueParser;
 use skein_common::cluster::VolumeBackupConfig;
@@ -21,7 +21,8 @@ use crate::{
 /// excludes it. The command takes a backup of all data, and exits with code 1 if one fails.
 ///
 /// Two nodes of the cluster store the backups by default. Only a bucket or a directory elsewhere survives the loss of
-/// the site. Both need the secret volume-backup-password, and a bucket also volume-backup-s3.
+/// the site. --location adds one, which receives a copy of each backup and of the cluster's state. A bucket needs the
+/// secret volume-backup-s3. The secret volume-backup-password is generated if it is missing.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -58,12 +59,14 @@ pub struct EnableArgs {
 pub struct DisableArgs {}
 
 pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
+    let is_added = args.location.as_ref().is_some_and(|location| location != VolumeBackupConfig::IN_CLUSTER);
     let (before, after) = configure(app, |old| {
         let old = old.enabled();
         VolumeBackupConfig {
             schedule: args.schedule.or(old.schedule),
             drill: args.drill.or(old.drill),
             location: args.location.or(old.location),
+            keep_in_cluster: if is_added { Some(true) } else { old.keep_in_cluster },
             s3_endpoint: args.s3_endpoint.or(old.s3_endpoint),
             s3_region: args.s3_region.or(old.s3_region),
             ..old
@@ -75,25 +78,42 @@ pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
     };
     // Agents read only the configured location, so a mistake shows only now.
     if !after.is_in_cluster()
-        && let Err(failure) = app.api.volume_backups("", false).await
+        && let Err(failure) = check_location(app, &after, is_added).await
     {
         // The masters keep a schedule that an update omits.
         let schedule = before.schedule.or_else(|| Some(VolumeBackupConfig::DEFAULT_SCHEDULE.to_owned()));
         let drill = before.drill.or_else(|| after.drill.as_ref().map(|_| VolumeBackupConfig::OFF.to_owned()));
-        let before = VolumeBackupConfig { schedule, drill, ..before };
-        configure(app, |_| before).await?;
+        let keep_in_cluster = before.keep_in_cluster.or(after.keep_in_cluster.map(|_| false));
+        let mut before = VolumeBackupConfig { schedule, drill, keep_in_cluster, ..before };
+        before.former_locations.push(String::new());
+        // The first update records the rejected location as a former one, and the second drops it.
+        for config in [before.clone(), before] {
+            configure(app, |_| config).await?;
+        }
         return Err(Failure::Failed(format!(
             "cannot use {location}, so the settings stay as they were: {failure}"
         )));
     }
-    app.report(&(printable(&format!("backups enabled: {schedule}, stored in {location}")) + "\n"))?;
+    let also = if after.uploads() { " and in the cluster" } else { "" };
+    app.report(&(printable(&format!("backups enabled: {schedule}, stored in {location}{also}")) + "\n"))?;
     if let Some(drill) = after.drill.as_ref().filter(|drill| *drill != VolumeBackupConfig::OFF) {
         app.report(&format!("restore drills enabled: {}\n", printable(drill)))?;
     }
-    if let Some(previous) = before.location.filter(|previous| previous != location) {
-        app.terminal.note(&printable(&format!("Restores no longer see the earlier backups in {previous}.")));
-    }
     if args.detach { Ok(()) } else { take_first_backups(app).await }
+}
+
+/// A generated password needs no copy of its own, because the state in the location contains it.
+async fn check_location(app: &App, config: &VolumeBackupConfig, is_added: bool) -> Result<(), Failure> {
+    let name = config.password_secret();
+    if is_added && app.api.secrets().await?.iter().all(|secret| secret.name != name) {
+        let password = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
+        app.api.set_secret(name, BTreeMap::new(), password, false).await?;
+    }
+    let mut unreadable = app.api.volume_backups("", false).await?.unreadable_locations;
+    config
+        .outside()
+        .and_then(|location| unreadable.remove(location))
+        .map_or(Ok(()), |cause| Err(Failure::Failed(cause)))
 }
 
 async fn take_first_backups(app: &App) -> Result<(), Failure> {

@@ -83,6 +83,8 @@ Keys (skein cluster config shows their current values):
   entry_point.ttl                        TTL of the records
   entry_point.private                    publish the nodes' private addresses
   volume_backups.location                cluster, a shared directory, or s3://BUCKET/PREFIX
+  volume_backups.keep_in_cluster         also keep backups in the cluster, and send its state along
+  volume_backups.former_locations        earlier locations that restores still read
   volume_backups.schedule                when all data is backed up, or off
   volume_backups.drill                   when each stack has a restore drill, or off
   volume_backups.max_pause_seconds       longest freeze of a service for such a backup

@@ -9,7 +9,7 @@ mod result;
 mod roles;
 mod ssh;
 
-use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
+use std::{fs, net::Ipv4Addr, path::PathBuf, time::Duration};
 
 use futures_util::future::join_all;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -18,7 +18,12 @@ use skein_output::text::printable;
 use skein_proto::v1::Node;
 
 use self::{package::PackageFile, result::MasterAccess, roles::MachineFacts, ssh::SshHost};
-use crate::{app::App, failure::Failure, host::public_address, ssh_tunnel};
+use crate::{
+    app::App,
+    failure::Failure,
+    host::{public_address, restore::RestoreSource},
+    ssh_tunnel,
+};
 
 /// Prints nothing without Skein. Version 0.7 is the first with `entry-point`.
 /// The lock waits for an `init` or `join` that has outlived an interrupted run.
@@ -27,6 +32,12 @@ skein cluster entry-point --help >/dev/null 2>&1 || { echo "install version 0.7 
 flock /etc/skein skein cluster create --describe"#;
 const SKEIN: &str = r#"exec skein --quiet "$@""#;
 const JOIN: &str = r#"SKEIN_JOIN=$(cat); export SKEIN_JOIN; exec skein --quiet join "$@""#;
+/// Reads [`CREDENTIALS`], one on each line, and then the cluster key.
+const RESTORE: &str = r#"read -r AWS_ACCESS_KEY_ID; read -r AWS_SECRET_ACCESS_KEY; read -r AWS_SESSION_TOKEN
+export AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN
+key=$(mktemp -p /run); trap 'rm -f "$key"' EXIT; cat >"$key"
+skein --quiet "$@" --cluster-key-file="$key""#;
+const CREDENTIALS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 const TOKEN_LIFE: &str = "--valid-for=15m";
 
 /// Set up a cluster on machines that you can reach with ssh, and log in to it
@@ -44,7 +55,8 @@ const TOKEN_LIFE: &str = "--valid-for=15m";
 Examples:
   skein cluster create root@a root@b root@c --package skein.deb
   skein cluster create root@a root@d --package skein.deb     add d to the cluster of a
-  skein cluster create admin@a admin@b admin@c --package skein.deb --public")]
+  skein cluster create admin@a admin@b admin@c --package skein.deb --public
+  skein cluster create root@a root@b root@c --restore-from s3://backups/shop --cluster-key-file cluster.key")]
 pub struct CreateArgs {
     /// SSH destinations
     #[arg(value_name = "[USER@]HOST", required_unless_present = "describe")]
@@ -70,6 +82,8 @@ pub struct CreateArgs {
     /// With --describe, print only whether another machine responds at this address
     #[arg(long, hide = true, requires = "describe")]
     probe: Option<Ipv4Addr>,
+    #[command(flatten)]
+    source: RestoreSource,
 }
 
 /// # Errors
@@ -83,6 +97,7 @@ pub async fn run(mut app: App, args: &CreateArgs) -> Result<(), Failure> {
             .print_line(&serde_json::json!(MachineFacts::of_this_machine()?).to_string())?);
     }
     let package = args.package.as_deref().map(PackageFile::open).transpose()?;
+    let secrets = restore_secrets(&app, &args.source)?;
     let terminal = std::rc::Rc::clone(&app.terminal);
     let (terminal, timeout) = (&*terminal, app.api.masters.retry_timeout());
     let (mut hosts, mut found) = (Vec::new(), Vec::new());
@@ -104,9 +119,15 @@ pub async fn run(mut app: App, args: &CreateArgs) -> Result<(), Failure> {
     let flags = async |index: usize, is_master: bool| {
         let mut flags = setup_flags(&hosts[index], &machines[index], is_master, args, timeout).await?;
         flags.extend(address.iter().filter(|_| index == 0).map(|address| format!("--address={address}")));
+        if let Some(location) = args.source.restore_from.as_ref().filter(|_| index == first) {
+            flags.extend(
+                args.source.bucket_flags("s3").into_iter().chain([format!("--restore-from={location}")]),
+            );
+        }
         Ok::<_, Failure>(flags)
     };
-    let master = RemoteMaster::init(&hosts[first], &machines[first], &flags(first, true).await?).await?;
+    let master =
+        RemoteMaster::init(&hosts[first], &machines[first], &flags(first, true).await?, secrets).await?;
     let masters = master.skein("listing the masters", &["cluster", "status", "--output=name"]).await?;
     let roles = roles::masters(&machines, masters.lines());
     for (index, host) in hosts.iter().enumerate().filter(|(index, _)| *index != first) {
@@ -124,6 +145,15 @@ pub async fn run(mut app: App, args: &CreateArgs) -> Result<(), Failure> {
         ));
     }
     Box::pin(finish(&mut app, args, &master, &Vec::from_iter(hosts.iter().zip(&machines)))).await
+}
+
+/// The input of [`RESTORE`], which keeps it out of command lines.
+fn restore_secrets(app: &App, source: &RestoreSource) -> Result<Option<String>, Failure> {
+    let Some(file) = &source.cluster_key_file else { return Ok(None) };
+    let key = fs::read_to_string(app.folder.join(file))
+        .map_err(|error| Failure::Usage(format!("failed to read {}: {error}", file.display())))?;
+    let values = CREDENTIALS.map(|name| app.environment.get(name).map_or("", |value| value.trim()));
+    Ok(Some(format!("{}\n{key}", values.join("\n"))))
 }
 
 /// Returns the address of a new cluster's first machine. Changing it afterward would require `skein leave`.
@@ -192,7 +222,10 @@ async fn finish(
     let names: Vec<_> = machines.iter().map(|(_, machine)| machine.name.as_str()).collect();
     result::check_network(&api, &names).await?;
     app.report(&format!("the cluster is ready, and includes {}\n", names.join(", ")))?;
-    app.terminal.note("next: run skein compose up -d in your project");
+    app.terminal.note(match args.source.restore_from {
+        Some(_) => "next: skein recovery rebuild",
+        None => "next: run skein compose up -d in your project",
+    });
     Ok(())
 }
 
@@ -285,14 +318,20 @@ struct Member {
 }
 
 impl<'a> RemoteMaster<'a> {
-    async fn init(host: &'a SshHost<'a>, machine: &MachineFacts, flags: &[String]) -> Result<Self, Failure> {
+    async fn init(
+        host: &'a SshHost<'a>,
+        machine: &MachineFacts,
+        flags: &[String],
+        secrets: Option<String>,
+    ) -> Result<Self, Failure> {
         host.progress(if machine.is_master {
             "checking the existing master"
         } else {
             "creating the cluster"
         });
         let arguments: Vec<_> = ["init"].into_iter().chain(flags.iter().map(String::as_str)).collect();
-        host.run("skein init", SKEIN, &arguments).await?;
+        let (script, input) = secrets.map_or((SKEIN, String::new()), |input| (RESTORE, input));
+        host.run_with_input("skein init", script, &arguments, input.as_bytes()).await?;
         Ok(Self { host, socket: describe_installed(host).await?.socket })
     }
 

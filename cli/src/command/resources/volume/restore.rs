@@ -10,7 +10,10 @@ use clap_complete::ArgValueCompleter;
 use skein_output::{text, volume::short_id};
 use skein_proto::v1::{RestoreVolumeBackupRequest, restore_volume_backup_response::News as RestoreNews};
 
-use super::{ProgressMeter, ended_early};
+use super::{
+    ProgressMeter, ended_early,
+    stack::{self, StackRestoreArgs},
+};
 use crate::{app::App, completion, failure::Failure, time_argument};
 
 /// Restore a replica's volumes from a backup, on the same node or another node
@@ -35,7 +38,7 @@ Examples:
   skein volume restore shop_db.1 --path conf/app.ini         restore one file
   skein volume restore shop_db.1 --cancel                    cancel a failed restore and use the volumes as they are")]
 pub struct RestoreArgs {
-    /// Replica to restore, such as db.1
+    /// Replica to restore, such as db.1, or a stack, which takes only --at, --from and --yes
     #[arg(required_unless_present = "node", add = ArgValueCompleter::new(completion::instances))]
     pub replica: Option<String>,
     /// Restore all replicas of this lost node on other nodes
@@ -51,7 +54,7 @@ pub struct RestoreArgs {
     /// Use the restore point with this ID or ID prefix
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     pub backup: Option<String>,
-    /// Use a backup of another replica
+    /// Use a backup of another replica or stack
     #[arg(long, value_name = "REPLICA", value_parser = NonEmptyStringValueParser::new())]
     pub from: Option<String>,
     /// Use a backup of another cluster; skein volume backups --all-clusters -o wide shows the IDs
@@ -72,9 +75,16 @@ pub struct RestoreArgs {
     /// Cancel a failed restore and run the replica with the volumes in their current state
     #[arg(long, conflicts_with_all = ["to", "at", "backup", "node", "from", "from_cluster", "into", "path", "volume"])]
     pub cancel: bool,
-    /// With --node, do not prompt before discarding the writes since the backups; only a terminal is prompted
+    /// With --node or a stack, do not prompt before discarding the writes since the backups; only a terminal is prompted
     #[arg(short, long)]
     pub yes: bool,
+}
+
+impl RestoreArgs {
+    fn suits_stack(&self) -> bool {
+        let others = [&self.to, &self.backup, &self.from_cluster, &self.into, &self.path, &self.volume];
+        !self.overwrite && others.iter().all(|one| one.is_none())
+    }
 }
 
 pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
@@ -86,7 +96,13 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
     }
     match &args.node {
         Some(name) => node::restore_node(app, args, name).await,
-        None => restore(app, args, target).await,
+        None => match restore(app, args, target).await {
+            Err(failure) if args.suits_stack() && stack::is_meant(app, target, &failure).await => {
+                let args = StackRestoreArgs { at: args.at, from: args.from.clone(), yes: args.yes };
+                Box::pin(stack::restore(app, target, &args, false)).await
+            }
+            result => result,
+        },
     }
 }
 

@@ -76,6 +76,7 @@ const FAULTS: &[Fault] = &[
     ("VolumeFillingUp", |w| w.force(r#"skein_service_volume_used_ratio{service="web"}"#, 0.9)),
     ("VolumeBackupSuspended", |w| w.force(r#"skein_service_backup_suspended{service="web"}"#, 1.0)),
     ("VolumeBackupPauseLong", |w| w.force(r#"skein_service_backup_pause_ratio{service="web"}"#, 0.7)),
+    ("VolumeBackupUploadFailed", |w| w.force("skein_volume_upload_failed", 1.0)),
     ("VolumeBackupNotRestorable", |w| w.force("skein_volume_verification_failed", 1.0)),
     ("VolumeRestoreFailed", |w| w.force(r#"skein_service_restore_failed{service="web"}"#, 1.0)),
     ("RestoreDrillFailed", |w| w.force(r#"skein_stack_drill_failed{stack="shop"}"#, 1.0)),

@@ -194,3 +194,32 @@ fn a_prune_follows_a_failed_backup_and_reports_early_deletions() {
     assert!(leader.0.state.events().any(|event| event.reason.as_str() == "BackupsDeletedEarly"));
     assert_eq!(leader.settle(), ["backup opening"]);
 }
+
+#[test]
+fn an_upload_follows_each_backup_and_its_failure_delays_none() {
+    let mut leader = Leader::with_holders();
+    leader.0.accept(CommandKind::RaiseLevel { level: skein_master_state::FeatureLevel::EIGHTH });
+    let mut config = ClusterConfig::default();
+    config.volume_backups.location = Some("s3://bucket".to_owned());
+    config.volume_backups.keep_in_cluster = Some(true);
+    leader.0.accept(CommandKind::ConfigureCluster { expected: None, config: config.into() });
+    let (node, second) = (leader.0.node("n1"), Duration::from_secs(1));
+    let end = |leader: &mut Leader, number, work, step| {
+        leader.0.pass(second);
+        let planner = leader.planner();
+        let task = planner.new_task(VolumeTaskId::from_random(number), work, node);
+        leader.commit(planner.enter(&task, step, Vec::new()));
+        leader.planner().due_upload().is_some()
+    };
+    let db = leader.deploy(nightly("db", "data"));
+    let backup = VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false, omits_host_paths: false };
+    assert!(!end(&mut leader, 901, VolumeWork::Upload, TaskStep::Succeeded));
+    assert!(end(&mut leader, 902, backup.clone(), TaskStep::Succeeded));
+    assert!(!end(&mut leader, 903, VolumeWork::Upload, TaskStep::Failed));
+    leader.0.pass(Duration::from_mins(10));
+    assert!(leader.planner().due_upload().is_some());
+
+    assert!(end(&mut leader, 904, VolumeWork::Upload, TaskStep::Writing));
+    let planner = leader.planner();
+    assert!(planner.blocker(&planner.new_task(VolumeTaskId::from_random(905), backup, node)).is_none());
+}

@@ -50,6 +50,12 @@ pub(super) async fn restore_node(
         }
     }
     let backups = backups_for(volumes, state, request.node, known.is_some()).await?;
+    if wire.if_needed && known.is_none() && volumes.planner().needs_no_restore(request.node, &backups) {
+        return Ok(v1::RestoreNodeResponse {
+            operation: Some(v1::Operation::default()),
+            warnings: Vec::new(),
+        });
+    }
     volumes.refresh_restore_targets().await;
     let mut planned = None;
     // Reading the repository takes time, in which the state can change and another call can start the operation.

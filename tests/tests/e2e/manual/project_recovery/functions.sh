@@ -149,6 +149,17 @@ restore_master_from_s3() {
     follow recover/restore-cluster Restore 2
 }
 
+archive() { skein compose exec -T archive psql archive -c "$1"; }
+locations() { skein volume backups -o json | jq -r --arg id "$1" '.[] | select(.id == $id) | .locations | join(" ")'; }
+
+# shows_orders NUMBER ORDER...: like `serves`, through the server with this number.
+shows_orders() { HOSTNAME="n$1" serves 1 "${@:2}"; }
+
+rebuild_values() {
+    echo "s|root@a root@b root@c|root@10.0.0.4 root@10.0.0.5 root@10.0.0.6|; s|skein.deb|/mnt/&|"
+    echo "s|BUCKET/PREFIX|shop/site|; $(s3_values)"
+}
+
 nodes_have_reported() { skein recovery ls >/tmp/findings && ! grep 'give up' /tmp/findings; }
 
 finish_recovery() {
