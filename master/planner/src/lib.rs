@@ -14,6 +14,7 @@ pub mod default_backups;
 pub mod deployments;
 pub mod disruption;
 pub mod internal_networks;
+pub mod left_copies;
 pub mod liveness;
 pub mod loss_forecast;
 pub mod mirrors;

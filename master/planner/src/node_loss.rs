@@ -21,9 +21,9 @@ use skein_master_state::{
 };
 
 use crate::{
+    left_copies::newer_original,
     scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
     start_checks::StartSurvey,
-    volume_tasks::restore_points::newer_original,
 };
 
 /// A replica whose node has been lost for longer than the configured delay.
@@ -126,13 +126,12 @@ fn target<'a>(
 ) -> Result<NodeId, String> {
     let RestoreCandidate { service, policy, instance, origin, known } = waiting;
     let original = newer_original(state, (service.id, instance.slot)).filter(|one| one.obstacle.is_none());
-    let last =
-        original.as_ref().map(|one| one.created_at).or(known.last).ok_or("the instance has no backup")?;
+    let last = original.as_ref().map(|one| one.at).or(known.last).ok_or("the instance has no backup")?;
     if !policy.allows_restore_from(origin.liveness_at, last) {
         return Err(format!("the latest backup ({last}) is older than x-skein.backup.on_node_loss allows"));
     }
     let mut place_on = |only| place(state, starts, scheduler, service, instance.slot, only);
-    original.and_then(|one| place_on(Some(one.copy?.node)).ok()).map_or_else(|| place_on(None), Ok)
+    original.and_then(|one| place_on(Some(one.copy.node)).ok()).map_or_else(|| place_on(None), Ok)
 }
 
 /// Chooses a node for a replica that a user restores away from its current one.
@@ -148,7 +147,7 @@ pub fn other_node(
     let place_on = |only| place(state, starts, &mut after_restores(state), service, slot, only);
     awaiting_node(state, service, slot)
         .or_else(|| successors(state, service, slot).into_iter().find_map(|node| place_on(Some(node)).ok()))
-        .or_else(|| place_on(Some(newer_original(state, (service.id, slot))?.copy?.node)).ok())
+        .or_else(|| place_on(Some(newer_original(state, (service.id, slot))?.copy.node)).ok())
         .map_or_else(|| place_on(None), Ok)
 }
 

@@ -2,7 +2,10 @@
 //!
 //! See `volume_tasks/restore_points` in `master/planner` for the decisions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use skein_common::NodeId;
@@ -22,8 +25,12 @@ use skein_proto::{
     convert::timestamp_from_wire,
     v1::{self, volume_task::Task},
 };
+use tokio::time::timeout;
 
 use super::{BEFORE_RESTORE, LeaderVolumes, VolumeError, agent_task::OnProgress};
+
+/// A node that has just failed must not delay the restore that replaces it.
+const LISTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The copy's volumes that the node does not list. It never lists host paths.
 fn missing<'a>(copy: &'a NodeCopy, found: &'a [v1::NodeVolume]) -> impl Iterator<Item = &'a String> {
@@ -45,8 +52,9 @@ impl LeaderVolumes {
             left.chain(state.volumes().content_node(replica.0, replica.1)).collect()
         };
         let nodes = BTreeSet::from_iter(replicas.iter().flat_map(nodes_of));
-        let asked =
-            nodes.into_iter().map(|node| async move { Some((node, self.list_on(node, true).await.ok()?)) });
+        let asked = nodes.into_iter().map(|node| async move {
+            Some((node, timeout(LISTED_WITHIN, self.list_on(node, true)).await.ok()?.ok()?))
+        });
         let reports = BTreeMap::from_iter(join_all(asked).await.into_iter().flatten());
         let is_gone = |copy: &NodeCopy| {
             reports.get(&copy.node).is_some_and(|found| missing(copy, found).next().is_some())

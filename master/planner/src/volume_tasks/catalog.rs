@@ -10,6 +10,7 @@ use skein_master_state::{
 };
 
 use super::ReplicaKey;
+pub use crate::left_copies::Obstacle;
 
 /// A restore point: a backup as an agent lists it, or a copy on a node from `restore_points`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -36,30 +37,6 @@ pub struct Snapshot {
     /// `None` = it is a backup.
     pub copy: Option<NodeCopy>,
     pub obstacle: Option<Obstacle>,
-}
-
-/// Why a restore takes a point only by its ID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Obstacle {
-    Replaced,
-    Incomplete,
-    Unavailable,
-    Outdated,
-    /// Counts only if the replica has a backup.
-    New,
-}
-
-impl Obstacle {
-    #[must_use]
-    pub const fn describe(self) -> &'static str {
-        match self {
-            Self::Replaced => "replaced by a restore",
-            Self::Incomplete => "lacks a volume",
-            Self::Unavailable => "its node is down",
-            Self::Outdated => "another service has a later backup",
-            Self::New => "descends from no backup",
-        }
-    }
 }
 
 impl Snapshot {

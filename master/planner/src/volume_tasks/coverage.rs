@@ -267,7 +267,8 @@ pub fn omissions(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> V
     let describe =
         |volume| format!("the backup lacks the volume {volume}, so {name} starts without that data");
     let excluded = service.spec.backup.as_ref().map(|policy| policy.exclude.join(", "));
-    let excluded = excluded.filter(|list| !list.is_empty());
+    let excluded =
+        excluded.filter(|list| !list.is_empty() && restore.backup.iter().all(|one| one.copy.is_none()));
     let excluded =
         excluded.map(|list| format!("backups exclude {list}, so the restored volumes lack those files"));
     let unsaved = unsaved_data(state, (restore.service, restore.slot));

@@ -5,18 +5,21 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::{NodeId, Timestamp, instance::Slot, node::Liveness, random::mix, service::KeepsNode};
+use skein_common::{NodeId, Timestamp, instance::Slot, node::Liveness, random::mix};
 use skein_master_state::{
     ClusterState, FeatureLevel,
-    state::{DataNeed, Service, volumes::LeftCopy},
-    storage::{volume_backups::NodeCopy, volume_tasks::VolumeEffect},
+    state::{DataNeed, Service},
+    storage::{
+        volume_backups::{LeftCopy, NodeCopy},
+        volume_tasks::VolumeEffect,
+    },
 };
 
-use super::{
-    ReplicaKey, VolumePlanner,
-    catalog::{Obstacle, Snapshot, choose},
+use super::{ReplicaKey, VolumePlanner, catalog::Snapshot};
+use crate::{
+    left_copies::{Assessment, Obstacle, assess, is_up, sources},
+    volume_backups::protection::{backup_copies, replica_named},
 };
-use crate::volume_backups::protection::{backup_copies, replica_named};
 
 /// Machines of a pool come and go, and never report that their copies are gone.
 const MAX_LEFT_COPIES: usize = 8;
@@ -31,32 +34,10 @@ pub fn of_replica(state: &ClusterState, replica: ReplicaKey, backups: &[Snapshot
 /// The originals of moves, and the volumes that a restore on another node has superseded.
 #[must_use]
 pub fn left_behind(state: &ClusterState, (id, slot): ReplicaKey) -> Vec<Snapshot> {
-    let (volumes, Some(service)) = (state.volumes(), state.service(id)) else { return Vec::new() };
-    let (current, named) = (volumes.content_node(id, slot), volumes.volume_names(service, slot));
-    let mounts = named.iter().zip(service.spec.local_volumes());
-    let always = mounts.filter(|(_, mount)| mount.storage().keeps_node() == KeepsNode::OnceMounted);
-    let needed =
-        Vec::from_iter(always.map(|(name, _)| name.clone()).chain(sources(state, service, slot).into_keys()));
-    let describe = |left: &LeftCopy| {
-        let node = left.holder(state).filter(|node| Some(*node) != current)?;
-        let mut records = volumes.data_records(service, slot).iter().filter(|one| one.node == node);
-        let obstacle = if !left.is_original || node != left.node || volumes.mirror_of(&service.spec).is_some()
-        {
-            Some(Obstacle::Replaced)
-        } else if needed.iter().any(|name| !left.sources.contains_key(name))
-            || records.any(|one| one.recreated_at > Some(left.at))
-        {
-            Some(Obstacle::Incomplete)
-        } else if !is_up(state, node) {
-            Some(Obstacle::Unavailable)
-        } else {
-            let is_outdated = is_saved_by_sharer(state, (id, slot), &named, left.at);
-            is_outdated.then_some(Obstacle::Outdated).or(left.is_new.then_some(Obstacle::New))
-        };
-        let copy = NodeCopy { node, sources: left.sources.clone() };
-        Some(Snapshot { obstacle, ..point(state, service, slot, copy, left.at) })
-    };
-    volumes.left_copies(service, slot).iter().filter_map(describe).collect()
+    let Some(service) = state.service(id) else { return Vec::new() };
+    let describe =
+        |Assessment { copy, at, obstacle }| Snapshot { obstacle, ..point(state, service, slot, copy, at) };
+    assess(state, service, slot).into_iter().map(describe).collect()
 }
 
 /// A volume into which a restore or a move has set aside the content of another.
@@ -91,13 +72,6 @@ pub fn replaced_on(
     restores.into_values().map(describe).collect()
 }
 
-/// The original that a restore would take, if the state knows of no later backup.
-#[must_use]
-pub fn newer_original(state: &ClusterState, replica: ReplicaKey) -> Option<Snapshot> {
-    let last = state.volumes().backups_of(replica.0, replica.1).last;
-    choose(left_behind(state, replica).iter(), "", None).filter(|one| Some(one.created_at) >= last).cloned()
-}
-
 /// The replica that has lost access to its current data, and whose latest surviving data may be in this volume.
 #[must_use]
 pub fn best_copy_of(state: &ClusterState, node: NodeId, volume: &str) -> Option<String> {
@@ -122,43 +96,14 @@ pub fn best_copy_of(state: &ClusterState, node: NodeId, volume: &str) -> Option<
             || left.is_none_or(|copy| state.node(copy.successor).is_some());
         let is_newer = |at| left.is_some_and(|copy| copy.at < at);
         let saved = known.last.filter(|at| is_newer(*at) && known.unsaved_since.is_none());
-        let mut others = left_behind(state, (service.id, slot)).into_iter();
+        let mut others = assess(state, service, slot).into_iter();
         (has_lineage && !known.lacks_data() && current.is_some_and(|own| is_up(state, own)))
             || saved.is_some_and(|at| backup_copies(state, current.unwrap_or(node), at) > 0)
-            || others.any(|one| one.obstacle.is_none() && is_newer(one.created_at))
+            || others.any(|one| one.obstacle.is_none() && is_newer(one.at))
     };
     let users = Vec::from_iter(users.chain(leavers));
     let (service, slot) = users.first().filter(|_| !users.iter().any(is_safe))?;
     Some(state.slot_name(service, *slot))
-}
-
-fn is_up(state: &ClusterState, node: NodeId) -> bool {
-    state.node(node).is_some_and(|node| node.liveness == Liveness::Ready)
-}
-
-/// A shared volume is backed up through only one of its users, so the others' lists lack its later backups.
-fn is_saved_by_sharer(state: &ClusterState, (id, slot): ReplicaKey, names: &[String], at: Timestamp) -> bool {
-    state.services().filter(|other| other.id != id).any(|other| {
-        state.volumes().backups_of(other.id, slot).last > Some(at)
-            && state.volumes().volume_names(other, slot).iter().any(|name| names.contains(name))
-    })
-}
-
-/// The volumes and host paths with the replica's current data, by their names in a backup.
-fn sources(state: &ClusterState, service: &Service, slot: Slot) -> BTreeMap<String, String> {
-    let (volumes, node) = (state.volumes(), state.volumes().content_node(service.id, slot));
-    let named = volumes.volume_names(service, slot).into_iter().map(|name| (name.clone(), name));
-    let anonymous =
-        volumes.anonymous_volumes(service, slot).into_iter().map(|(name, one)| (name, one.source.clone()));
-    let paths =
-        volumes.saved_host_paths(service).into_iter().map(|one| (one.name, one.path.display().to_string()));
-    let records = volumes.data_records(service, slot);
-    let is_used = |(_, source): &(String, String)| {
-        records.iter().any(|one| {
-            Some(one.node) == node && one.source.trim_end_matches('/') == source.trim_end_matches('/')
-        })
-    };
-    named.chain(anonymous).chain(paths).filter(is_used).collect()
 }
 
 fn point(state: &ClusterState, service: &Service, slot: Slot, copy: NodeCopy, at: Timestamp) -> Snapshot {

@@ -80,8 +80,14 @@ pub(super) async fn list(
     let selector = BackupSelector::parse(state, &target);
     let replicas = replicas(state, &target).unwrap_or_default();
     let near = replicas.iter().find_map(|replica| replica.node(state));
+    let copies = if request.with_copies { node_copies(leader, state, &selector).await } else { Vec::new() };
     let v1::VolumeTaskResult { mut backups, unreadable_locations, .. } =
-        leader.volumes.listing(&selector.service, selector.slot, near).await?;
+        match leader.volumes.listing(&selector.service, selector.slot, near).await {
+            Err(_) if !copies.is_empty() && state.settings().config.volume_backups.location.is_none() => {
+                v1::VolumeTaskResult::default()
+            }
+            listed => listed?,
+        };
     backups.retain(|backup| selector.admits(state, &snapshot(backup)));
     let snapshots: Vec<_> = backups.iter().map(snapshot).collect();
     // A service that was just deployed has got its instances, and perhaps its first backup, in the meantime.
@@ -96,7 +102,6 @@ pub(super) async fn list(
         slots.filter_map(|replica| unrestored(&state, replica, &snapshots)).chain(unread).collect();
     backups.retain(|backup| request.all_clusters || snapshot(backup).is_local(&state));
     let other_clusters_backups = u32::try_from(snapshots.len() - backups.len()).unwrap_or(u32::MAX);
-    let copies = if request.with_copies { node_copies(leader, &state, &selector).await } else { Vec::new() };
     let copies = copies.iter().map(copy_to_wire).collect();
     Ok(v1::ListVolumeBackupsResponse {
         backups,

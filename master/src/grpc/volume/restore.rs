@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
-use skein_common::{NodeId, access::Role, node::Node};
+use skein_common::{NodeId, access::Role, instance::Slot, node::Node};
 use skein_master_planner::{
+    left_copies::newer_original,
     node_loss::other_node,
     volume_tasks::{
         catalog::Snapshot,
         coverage::omissions,
-        restore_points::newer_original,
         restore_request::{RestoreError, RestoreRequest, check_node},
     },
 };
@@ -231,19 +231,24 @@ async fn select(
         return Err(VolumeError::NoBackup { name }.into());
     }
     selector.slot = selector.slot.or(Some(1));
-    let copies = node_copies(leader, state, &selector).await;
-    // Without the repository, only the state can tell that no backup is newer.
-    let is_decided = match request.backup_id.as_str() {
-        "" => owner
-            .filter(|_| request.at.is_none())
-            .and_then(|owner| newer_original(state, owner.key()))
-            .is_some_and(|one| {
-                one.obstacle.is_none() || state.settings().config.volume_backups.location.is_none()
-            }),
-        id => copies.iter().any(|one| one.id.starts_with(id)),
+    let (listed, id) =
+        (leader.volumes.list(&selector.service, selector.slot, Some(node)).await, &request.backup_id);
+    let service = state.service_by_name(&selector.service);
+    let slot = Slot::Number(selector.slot.unwrap_or_default());
+    // The nodes are asked only if they can have the point.
+    let may_be_copy = match id.as_str() {
+        "" => service
+            .is_some_and(|one| state.volumes().left_copies(one, slot).iter().any(|left| left.is_original)),
+        id => listed.iter().flatten().all(|one| !one.id.starts_with(id)),
     };
-    let listed = match leader.volumes.list(&selector.service, selector.slot, Some(node)).await {
-        Err(_) if is_decided => Vec::new(),
+    let copies = if may_be_copy { node_copies(leader, state, &selector).await } else { Vec::new() };
+    // Without the repository, only the state can tell that no backup is newer.
+    let original = service
+        .and_then(|one| newer_original(state, (one.id, slot)))
+        .filter(|one| one.obstacle.is_none() || state.settings().config.volume_backups.location.is_none());
+    let listed = match listed {
+        Err(_) if id.is_empty() && request.at.is_none() && original.is_some() => Vec::new(),
+        Err(_) if !id.is_empty() && copies.iter().any(|one| one.id.starts_with(id)) => Vec::new(),
         listed => listed?,
     };
     let is_eligible = |one: &Snapshot| {

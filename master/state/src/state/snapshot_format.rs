@@ -115,7 +115,7 @@ pub(super) struct Stored {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removed_mounts: Vec<(String, Vec<Mount>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    left_copies: Vec<(DataOwner, Vec<super::volumes::LeftCopy>)>,
+    left_copies: Vec<(DataOwner, Vec<crate::storage::volume_backups::LeftCopy>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     deployments: Vec<Arc<Deployment>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -45,7 +45,6 @@ use skein_common::{NodeId, ServiceId, instance::Slot, service::Mount};
 pub use self::{
     backup_contents::{HostPath, anonymous_name, anonymous_target, is_derived_name, is_host_path_name},
     identity::VolumeRecord,
-    left_copies::LeftCopy,
     location::{DataLocation, LocationQuery, LocationReason},
     mirrors::reservation,
     on_node::NodeVolumes,
@@ -54,7 +53,10 @@ pub use self::{
 };
 pub(crate) use self::{records::DataOwner, releases::VolumeRelease, replicas::list};
 use super::ClusterState;
-use crate::storage::{mirrors::Mirror, volume_backups::ReplicaBackups};
+use crate::storage::{
+    mirrors::Mirror,
+    volume_backups::{LeftCopy, ReplicaBackups},
+};
 
 /// Answers every query about stored data.
 #[derive(Debug, Clone, Copy)]

@@ -114,6 +114,24 @@ pub struct NodeCopy {
     pub sources: BTreeMap<String, String>,
 }
 
+/// What a replica has left on a node when it continued on another one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftCopy {
+    pub node: NodeId,
+    /// A machine that leaves the cluster and joins again keeps only its name.
+    pub node_name: String,
+    /// When the replica stopped writing to it.
+    pub at: Timestamp,
+    /// The name of each volume or the path on the node, by its name in a backup.
+    pub sources: BTreeMap<String, String>,
+    /// A move has left it, and no restore has taken the replica to other data since.
+    pub is_original: bool,
+    /// Its data did not descend from a backup, so it may be an empty successor of the data in earlier ones.
+    pub is_new: bool,
+    /// The node on which the replica has continued most recently.
+    pub successor: NodeId,
+}
+
 /// Consecutive failures of backups or restores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupFailure {

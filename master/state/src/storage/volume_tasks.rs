@@ -14,7 +14,6 @@ use skein_common::{
     node::Availability,
 };
 
-use crate::state::volumes::LeftCopy;
 pub use crate::storage::volume_backups::BackupSource;
 use crate::storage::{
     backup_holders::BackupHolders,
@@ -22,7 +21,7 @@ use crate::storage::{
     data_locations::{FoundData, VolumeMove},
     mirrors::Conversion,
     operations::{BackupCause, Operation, OperationKind},
-    volume_backups::{SavedBackup, VolumeCommand},
+    volume_backups::{LeftCopy, SavedBackup, VolumeCommand},
 };
 use crate::workloads::deployments::DeployStack;
 

@@ -2,7 +2,7 @@
 
 use skein_common::{instance::ObservedVolume, service::STACK_LABEL};
 use skein_master_state::{
-    state::volumes::LeftCopy,
+    storage::volume_backups::LeftCopy,
     storage::volume_tasks::{VolumeEffect, VolumeUpdate},
     workloads::lifecycle::{StackAction, StackCommand, StartOptions},
 };

@@ -10,11 +10,11 @@ use skein_common::{
     access::{Role, User},
     node::Liveness,
 };
+use skein_master_planner::left_copies::newer_original;
 use skein_master_planner::volume_tasks::{
     OperationKey,
     catalog::{Snapshot, unrestored},
     node_restore::NodeRestoreRequest,
-    restore_points::newer_original,
 };
 use skein_master_state::{
     ClusterState,

@@ -4,33 +4,13 @@
 //!
 //! See `volume_tasks/restore_points` in `master/planner`, which writes these records and chooses among them.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-use skein_common::{NodeId, Timestamp, instance::Slot};
+use skein_common::{NodeId, instance::Slot};
 
 use super::VolumeIndex;
 use crate::{
     state::{ClusterState, Service},
-    storage::volume_backups::ReplicaBackups,
+    storage::volume_backups::{LeftCopy, ReplicaBackups},
 };
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeftCopy {
-    pub node: NodeId,
-    /// A machine that leaves the cluster and joins again keeps only its name.
-    pub node_name: String,
-    /// When the replica stopped writing to it.
-    pub at: Timestamp,
-    /// The name of each volume or the path on the node, by its name in a backup.
-    pub sources: BTreeMap<String, String>,
-    /// A move has left it, and no restore has taken the replica to other data since.
-    pub is_original: bool,
-    /// Its data did not descend from a backup, so it may be an empty successor of the data in earlier ones.
-    pub is_new: bool,
-    /// The node on which the replica has continued most recently.
-    pub successor: NodeId,
-}
 
 impl LeftCopy {
     /// The current identity of its machine.
