@@ -20,7 +20,7 @@ try() { "$@" || { echo "failed: $*" >&2 && status=1; }; }
 if [ "${names[*]}" != scheduler ]; then
     if is_selected writes; then try tests/setup.sh etcd; fi
     if is_selected balance || is_selected routes || is_selected network; then try tests/setup.sh rivals; fi
-    if is_selected backups || is_selected moves; then try tests/setup.sh postgres; fi
+    if is_selected backups || is_selected moves || is_selected copies; then try tests/setup.sh postgres; fi
     if is_selected backups; then try tests/setup.sh xfs; fi
     if is_selected deploy; then try tests/setup.sh compose; fi
 

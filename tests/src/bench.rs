@@ -7,6 +7,7 @@ mod autoscale;
 mod backups;
 mod balance;
 mod continuity;
+mod copies;
 mod deploy;
 pub mod endpoint_change;
 pub mod etcd;
@@ -84,6 +85,8 @@ pub enum BenchmarkKind {
     DataCosts,
     /// The outage of PostgreSQL in a drain that moves its data, beside a restart.
     Moves,
+    /// The time until a sealed copy of PostgreSQL is ready, and the pause of its source.
+    Copies,
 }
 
 /// The size and duration of the benchmarks.
@@ -153,6 +156,7 @@ impl BenchmarkKind {
             }
             Self::DataCosts => Box::pin(backups::measure_costs(plan)).await,
             Self::Moves => Box::pin(moves::measure(plan)).await,
+            Self::Copies => Box::pin(copies::measure(plan)).await,
             Self::Scale => Box::pin(scale::measure(plan)).await,
             Self::LargeScale => {
                 let (nodes, instances) = (plan.nodes * 5, plan.instances * 3 / 2);

@@ -1,7 +1,7 @@
 //! Starts and follows the operation that makes a sealed copy: a clone, a restore drill or a rehearsal.
 
 use skein_output::{OutputFormat, operation::unsuccessful, text::printable};
-use skein_proto::v1::{CloneStackRequest, Operation};
+use skein_proto::v1::{CloneStackRequest, Operation, OperationState};
 
 use super::moves;
 use crate::{app::App, failure::Failure};
@@ -28,14 +28,14 @@ pub async fn run(app: &App, request: CloneStackRequest, what: &str) -> Result<Op
     Err(failure)
 }
 
-/// The first step that did not succeed, with its log.
+/// The step that has failed, with its log. A failure also cancels the other steps.
 fn failure_of(operation: &Operation, what: &str, keeps: bool) -> Option<Failure> {
-    let (step, Operation { id, copy, message, .. }) = (unsuccessful(operation).next()?, operation);
-    if !message.is_empty() {
-        let reason = printable(message);
+    let step = unsuccessful(operation).min_by_key(|step| step.state() == OperationState::Canceled)?;
+    let (Operation { id, copy, .. }, reason) = (operation, printable(&step.message));
+    if step.state() == OperationState::Canceled {
         return Some(Failure::Failed(format!("{what} was canceled: {reason}\nnext: run this command again")));
     }
-    let (action, reason) = (moves::action(step).unwrap_or_default(), printable(&step.message));
+    let action = moves::action(step).unwrap_or_default();
     let log: String = step.log.iter().flat_map(|line| ["\n  | ".to_owned(), printable(line)]).collect();
     let next = match keeps {
         true => format!("examine the copy with skein stack logs {copy}, then run skein stack rm {copy}"),
@@ -46,7 +46,7 @@ fn failure_of(operation: &Operation, what: &str, keeps: bool) -> Option<Failure>
 
 #[cfg(test)]
 mod tests {
-    use skein_proto::v1::{OperationState, OperationStep, OperationStepKind};
+    use skein_proto::v1::{OperationStep, OperationStepKind};
 
     use super::*;
 
@@ -63,7 +63,7 @@ mod tests {
         let mut operation =
             Operation { steps: vec![step(OperationState::Succeeded)], ..Operation::default() };
         assert!(failure_of(&operation, "the drill", false).is_none());
-        operation.steps.push(step(OperationState::Failed));
+        operation.steps.extend([OperationState::Canceled, OperationState::Failed].map(step));
         let text = failure_of(&operation, "the drill", false).unwrap().to_string();
         assert!(text.contains("while checking shop-drill_db: exit code 3\n  | no [2Jrows\n"), "{text}");
     }

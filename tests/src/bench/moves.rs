@@ -33,10 +33,16 @@ const LIMIT: Duration = Duration::from_mins(15);
 const TARGET: f64 = 10.0;
 
 /// The writes that the database has acknowledged.
-struct Acknowledgments {
+pub(super) struct Acknowledgments {
     count: u64,
     latest: Instant,
-    longest_gap: Duration,
+    pub longest_gap: Duration,
+}
+
+impl Acknowledgments {
+    pub fn new() -> Self {
+        Self { count: 0, latest: Instant::now(), longest_gap: Duration::ZERO }
+    }
 }
 
 /// # Errors
@@ -58,20 +64,9 @@ async fn measure_size(megabytes: usize, rounds: usize) -> Result<[BenchMeasureme
     try_join_all(skein.agents.iter().map(|agent| agent.machine.load_images("postgres"))).await?;
     skein.deploy("shop", STACK).await?;
     let (rows, address) = (megabytes * ROWS_PER_MEGABYTE, format!("{}:5432", skein.ingresses()[0]));
-    PostgresConnection::connect(&address, LIMIT).await?;
-    let fill = FILL.replace("ROWS", &rows.to_string());
-    // Otherwise the import would leave another gigabyte of logs.
-    for statement in [
-        "ALTER SYSTEM SET max_wal_size = 80",
-        "SELECT pg_reload_conf()",
-        &fill,
-        "VACUUM ANALYZE",
-        "CHECKPOINT",
-    ] {
-        sql(&skein, statement).await?;
-    }
+    fill(&skein, &address, rows).await?;
 
-    let seen = Mutex::new(Acknowledgments { count: 0, latest: Instant::now(), longest_gap: Duration::ZERO });
+    let seen = Mutex::new(Acknowledgments::new());
     let clients = select_all((0..CLIENTS).map(|_| Box::pin(keep_writing(&address, rows, &seen))));
     let figures = tokio::select! {
         figures = Box::pin(restart_and_drain(&skein, &seen, rounds)) => figures?,
@@ -81,6 +76,22 @@ async fn measure_size(megabytes: usize, rounds: usize) -> Result<[BenchMeasureme
     ensure!(stored.trim().parse::<u64>()? >= acknowledged, "{stored} of {acknowledged} updates are stored");
     skein.machines.passed();
     Ok(figures)
+}
+
+pub(super) async fn fill(skein: &Deployment, address: &str, rows: usize) -> Result<()> {
+    PostgresConnection::connect(address, LIMIT).await?;
+    let fill = FILL.replace("ROWS", &rows.to_string());
+    // Otherwise the import would leave another gigabyte of logs.
+    for statement in [
+        "ALTER SYSTEM SET max_wal_size = 80",
+        "SELECT pg_reload_conf()",
+        &fill,
+        "VACUUM ANALYZE",
+        "CHECKPOINT",
+    ] {
+        sql(skein, statement).await?;
+    }
+    Ok(())
 }
 
 async fn restart_and_drain(
@@ -111,7 +122,7 @@ async fn restart_and_drain(
 }
 
 /// Waits for some seconds' worth of commits.
-async fn commits_continue(seen: &Mutex<Acknowledgments>) -> Result<()> {
+pub(super) async fn commits_continue(seen: &Mutex<Acknowledgments>) -> Result<()> {
     let goal = seen.lock().count + 400;
     wait::until("the database commits", LIMIT, async || {
         let count = seen.lock().count;
@@ -120,7 +131,7 @@ async fn commits_continue(seen: &Mutex<Acknowledgments>) -> Result<()> {
     .await
 }
 
-async fn keep_writing(address: &str, rows: usize, seen: &Mutex<Acknowledgments>) {
+pub(super) async fn keep_writing(address: &str, rows: usize, seen: &Mutex<Acknowledgments>) {
     let mut pace = tokio::time::interval(PACE);
     pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -149,7 +160,7 @@ async fn sql(skein: &Deployment, statement: &str) -> Result<String> {
     run(node, &format!("docker exec $(docker ps -q) psql -qAt -d shop -c \"{statement}\"")).await
 }
 
-async fn run(machine: &Machine, script: &str) -> Result<String> {
+pub(super) async fn run(machine: &Machine, script: &str) -> Result<String> {
     let output = machine.output_within(LIMIT, script).await?;
     ensure!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)

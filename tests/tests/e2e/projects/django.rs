@@ -14,7 +14,7 @@ use skein_tests::{
 
 use super::{LIMIT, log_in};
 
-const FIRST_RELEASE: [(&str, &str); 7] = [
+pub const FIRST_RELEASE: [(&str, &str); 7] = [
     ("compose.yaml", include_str!("django/compose.yaml")),
     ("shop/__init__.py", ""),
     ("shop/app.py", include_str!("django/app.py")),
@@ -138,6 +138,54 @@ pub async fn a_release_with_a_missing_column_is_rolled_back() -> Result<()> {
         ensure!(page.ends_with('1'), "{page}");
     }
     shop.compose("down --volumes").await?;
+    cluster.machines.passed();
+    Ok(())
+}
+
+const MIGRATION_SERVICE: &str = "  migrate: { <<: *app, command: migrate, restart: 'no' }\n  seed:\n";
+const AFTER_MIGRATION: &str =
+    "services: { web: { depends_on: { migrate: { condition: service_completed_successfully } } } }";
+const SECOND_MIGRATION: &str = "shop/shop/migrations/0002_note.py";
+
+pub async fn a_rehearsal_stops_a_migration_that_fails_on_real_rows() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    let shop = ShopCheckout::create(&cluster).await?;
+    shop.laptop.write("shop/compose.yaml", FIRST_RELEASE[0].1.replace("  seed:\n", MIGRATION_SERVICE))?;
+    shop.laptop.write("shop/compose.override.yaml", AFTER_MIGRATION)?;
+    shop.compose("up -d web").await?;
+    let addresses = cluster.published(8000).await?;
+    let traffic = Traffic::start(&addresses, LOAD);
+    shop.wait_for_rows("SELECT count(*) > 1 FROM runs WHERE kind = 'order'", "t").await?;
+    let before = cluster.containers().await?;
+
+    // In an empty database, the two rows that the migrations add are unique.
+    let good = include_str!("django/0002_note.py");
+    let bad = good.replace("ALTER TABLE runs ADD note text", "CREATE UNIQUE INDEX ON runs (kind, release)");
+    shop.laptop.write(SECOND_MIGRATION, bad)?;
+    shop.laptop.run("echo 'RELEASE = 2' >>shop/shop/settings.py").await?;
+    let failure = shop.compose("up -d --build --rehearse --keep-failed web").await.err();
+    let failure = failure.map(|error| format!("{error:#}")).unwrap_or_default();
+    println!("{failure}");
+    ensure!(failure.contains("the rehearsal failed") && failure.contains("is duplicated"), "no failing log");
+    cluster.check_untouched(&before).await?;
+    let notes = "SELECT count(*) FROM runs WHERE name = 'note'";
+    ensure!(shop.compose(&format!("exec -T db psql -h db -Atc \"{notes}\"")).await?.trim() == "0");
+    let kept = cluster.skein(&["exec", "shop-rehearsal_db", "--", "psql", "-h", "db", "-Atc", notes]).await?;
+    ensure!(kept.trim() == "1", "the copy has {kept} rows of the migration");
+    cluster.skein(&["stack", "rm", "shop-rehearsal"]).await?;
+    ensure!(traffic.counts().failed == 0, "during the rehearsal: {:?}", traffic.counts());
+
+    shop.laptop.write(SECOND_MIGRATION, good)?;
+    shop.compose("up -d --build --rehearse web").await?;
+    shop.wait_for_rows("SELECT count(*) > 0 FROM runs WHERE kind = 'order' AND release = 2", "t").await?;
+    let requests = traffic.stop().await;
+    shop.wait_for_rows(notes, "1").await?;
+    ensure!(requests.failed == 0, "{requests:?}");
+    wait::until("no volume of a copy remains", LIMIT, async || {
+        let volumes = cluster.skein(&["volume", "ls", "-q"]).await.map_err(|error| format!("{error:#}"))?;
+        wait::expect(!volumes.contains("rehearsal"), || volumes.clone())
+    })
+    .await?;
     cluster.machines.passed();
     Ok(())
 }
