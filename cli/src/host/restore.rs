@@ -6,8 +6,9 @@ use std::path::PathBuf;
 
 use skein_common::cluster::VolumeBackupConfig;
 use skein_output::{node::name, text};
+use skein_security::ClusterKey;
 
-use super::unit::{PackagedUnit, execute};
+use super::unit::{Installation, PackagedUnit, execute};
 use crate::{api::ApiClient, failure::Failure, masters::DEFAULT_PORT, terminal::Terminal};
 
 /// The options of `skein init` and `skein cluster create` for a rebuild.
@@ -34,6 +35,17 @@ impl RestoreSource {
     pub fn bucket_flags(&self, prefix: &str) -> Vec<String> {
         let all = [("endpoint", &self.s3_endpoint), ("region", &self.s3_region)].into_iter();
         all.filter_map(|(name, value)| Some(format!("--{prefix}-{name}={}", value.as_ref()?))).collect()
+    }
+
+    /// Rejects a machine of another cluster, on which a repeated setup would restore nothing.
+    pub fn check(&self, host: &Installation) -> Result<(), Failure> {
+        let key = self.cluster_key_file.as_deref().map(ClusterKey::load).transpose();
+        match key.map_err(|error| Failure::Usage(error.to_string()))? {
+            Some(key) if host.belongs_elsewhere(key.pin()) => Err(Failure::Usage(
+                "this machine belongs to a cluster with another key\nnext: run skein leave, and repeat the command".to_owned(),
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Fills the data directory of a master whose settings have a name and an address.

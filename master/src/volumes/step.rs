@@ -235,18 +235,10 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
             let scope = scope(state, Some(planner.now));
             Task::Prune(v1::PruneVolumeBackups { service, scope, forget: true, ..Default::default() })
         }
-        (
-            VolumeWork::Replicate
-            | VolumeWork::Move(_)
-            | VolumeWork::Upload
-            | VolumeWork::PruneOutside { .. },
-            _,
-        ) => {
-            return Err(VolumeError::Rejected("the task takes more than one agent".to_owned()));
-        }
         (VolumeWork::Verify, _) => {
             Task::Verify(v1::VerifyVolumeBackups { scope: scope(state, None), sample_bytes: SAMPLE_BYTES })
         }
+        _ => return Err(VolumeError::Rejected("the task is not one request to an agent".to_owned())),
     })
 }
 

@@ -45,6 +45,7 @@ pub async fn run(terminal: &Terminal, timeout: Duration, args: &InitArgs) -> Res
     let InitArgs { machine: args, network_mode, ranges, source } = args;
     let source = source.restore_from.is_some().then_some(source);
     let mut host = Installation::lock()?;
+    source.map_or(Ok(()), |source| source.check(&host))?;
     let is_new = !host.has_master();
     if is_new && host.has_node() {
         return Err(Failure::Usage(

@@ -46,16 +46,8 @@ pub fn required_level(command: &Command) -> FeatureLevel {
             let work = task.iter().map(|task| level_of_work(&task.work));
             effects.iter().map(level_of_effect).chain(work).fold(FeatureLevel::FLOOR, Ord::max)
         }
-        CommandKind::ConfigureCluster { config, .. } if config.volume_backups.drill.is_some() => {
-            FeatureLevel::EIGHTH
-        }
+        CommandKind::ConfigureCluster { expected: _, config } => level_of_backups(&config.volume_backups),
         CommandKind::Plan(plan) => level_of_plan(plan),
-        CommandKind::ConfigureCluster { config, .. }
-            if config.volume_backups.keep_in_cluster.is_some()
-                || !config.volume_backups.former_locations.is_empty() =>
-        {
-            FeatureLevel::EIGHTH
-        }
         CommandKind::AbandonNode { id: _, expected: _ }
         | CommandKind::ControlRollout { control: RolloutControl::Revert { .. }, .. }
         | CommandKind::Data(DataCommand::Release(_))
@@ -71,7 +63,6 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         | CommandKind::ConcludeDeployment(_)
         | CommandKind::ConcludeRemoval(_)
         | CommandKind::ConfigureAlerts { expected: _, config: _ }
-        | CommandKind::ConfigureCluster { expected: _, config: _ }
         | CommandKind::ControlPool { .. }
         | CommandKind::ControlRollout { id: _, expected: _, control: _ }
         | CommandKind::ControlSchedule { id: _, expected: _, suspend: _ }
@@ -107,6 +98,11 @@ pub fn required_level(command: &Command) -> FeatureLevel {
         | CommandKind::Volumes(_)
         | CommandKind::WithdrawNode { id: _, cause: _ } => FeatureLevel::FLOOR,
     }
+}
+
+const fn level_of_backups(config: &skein_common::cluster::VolumeBackupConfig) -> FeatureLevel {
+    let has_locations = config.keep_in_cluster.is_some() || !config.former_locations.is_empty();
+    if has_locations || config.drill.is_some() { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
 }
 
 fn level_of_plan(plan: &Plan) -> FeatureLevel {

@@ -218,9 +218,12 @@ async fn finish(
             master.record_public_address(host, machine, node).await?;
         }
     }
-    app.terminal.note("checking the connections between the nodes");
     let names: Vec<_> = machines.iter().map(|(_, machine)| machine.name.as_str()).collect();
-    result::check_network(&api, &names).await?;
+    // The nodes set up their network only after a recovery.
+    if args.source.restore_from.is_none() {
+        app.terminal.note("checking the connections between the nodes");
+        result::check_network(&api, &names).await?;
+    }
     app.report(&format!("the cluster is ready, and includes {}\n", names.join(", ")))?;
     app.terminal.note(match args.source.restore_from {
         Some(_) => "next: skein recovery rebuild",
