@@ -15,6 +15,7 @@
   import Filter from '../ui/Filter.svelte';
   import Heading from '../ui/Heading.svelte';
   import Table from '../ui/Table.svelte';
+  import Drills from './Drills.svelte';
 
   const settings = query(ClusterService.method.getClusterConfig, () => ({}), 15_000);
   const hasRepository = $derived(!!settings.data?.effective?.volumeBackups?.location);
@@ -118,6 +119,7 @@
     { title: 'Actions', cell: (row) => ({ actions: actionsOf(row) }) },
   ]}
 />
+<Drills drills={volumes.data?.drills ?? []} />
 <Table
   title="Backups"
   source={hasRepository ? backups : settings}

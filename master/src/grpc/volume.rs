@@ -28,7 +28,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-pub(super) use self::operations::copies::drills_to_wire;
+pub(super) use self::list::drill_status;
 use self::replica::{authorize_replicas, replica, resolve_target};
 use super::{
     Api, RpcResult,

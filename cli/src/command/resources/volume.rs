@@ -50,7 +50,7 @@ pub enum VolumeSubcommand {
 /// List the volumes on all nodes
 ///
 /// The table also has the host paths with data. COPIES counts the volume's node, and the other nodes or the outside
-/// storage with its last backup.
+/// storage with its last backup. The last restore drill of each stack follows the table.
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Examples:\n  skein volume ls\n  skein volume ls --node n1")]
 pub struct LsArgs {
@@ -257,6 +257,8 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
         rows.extend_from_slice(&listed.host_paths);
         warnings.extend(skein_master_diagnosis::volumes::replication_warnings(&listed.volumes));
         warnings.extend(skein_master_diagnosis::volumes::backup_warnings(&listed, text::now()));
+        let drilled = listed.drills.iter().filter(|one| one.last.is_some() || one.postponed_at.is_some());
+        warnings.extend(drilled.map(|one| skein_master_diagnosis::drills::describe(one, text::now())));
     }
     app.print_list(&rows)?;
     for same in listed.volumes.chunk_by(|a, b| (&a.node, &a.name) == (&b.node, &b.name)) {

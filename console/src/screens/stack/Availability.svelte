@@ -9,6 +9,7 @@
   import Empty from '../../ui/Empty.svelte';
   import Icon from '../../ui/Icon.svelte';
   import Section from '../../ui/Section.svelte';
+  import Drills from '../Drills.svelte';
 
   const { stack }: { stack: string } = $props();
   // Each response takes the masters several passes of the planner.
@@ -51,5 +52,6 @@
   {#if explained.data.omittedNodes > 0}<p class="muted">
       {count(explained.data.omittedNodes, 'more node')} not shown.
     </p>{/if}
+  {#if explained.data.drills}<Drills drills={[explained.data.drills]} />{/if}
   <Command command={skein('explain', 'availability', stack)} />
 {:else}<Empty text={explained.error || 'Loading…'} />{/if}

@@ -26,6 +26,7 @@ use crate::{
         Api,
         request::{read, write::RequestValidator},
         route_hosts,
+        volume::drill_status,
     },
     status::CallError,
 };
@@ -74,6 +75,7 @@ impl Api {
             }
             v1::ExplainAvailabilityResponse {
                 nodes,
+                drills: drill_status(&state, &stack),
                 has_entry_point: state.settings().config.entry_point.provider.is_some(),
                 omitted_nodes: u32::try_from(omitted).unwrap_or(u32::MAX),
             }

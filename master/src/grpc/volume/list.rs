@@ -18,6 +18,7 @@ use skein_master_state::{
 };
 use skein_proto::{convert::timestamp_to_wire, v1};
 
+use super::operations::copies::drills_to_wire;
 use crate::{current_call, leadership::LeaderServices, volumes::VolumeError};
 
 /// `state` has what the caller may see.
@@ -55,7 +56,20 @@ pub(super) async fn list(
         .volumes
         .sort_by(|a, b| (&a.node, &a.name, a.left_behind).cmp(&(&b.node, &b.name, b.left_behind)));
     response.host_paths = response.volumes.extract_if(.., |one| one.name.starts_with('/')).collect();
+    let stacks: BTreeSet<_> =
+        state.services().map(|one| one.spec.stack()).filter(|one| !one.is_empty()).collect();
+    response.drills = stacks.into_iter().filter_map(|stack| drill_status(&planner.state, stack)).collect();
     response
+}
+
+/// `None` = the stack has had no drill, and has no data for one. `state` must be complete.
+pub(in crate::grpc) fn drill_status(state: &ClusterState, stack: &str) -> Option<v1::StackDrills> {
+    drills_to_wire(state, stack).or_else(|| {
+        let has_data =
+            state.services_of_stack(stack).any(|one| !state.volumes().saved_replicas(one).is_empty());
+        (has_data && state.seal(stack).is_none())
+            .then(|| v1::StackDrills { stack: stack.to_owned(), ..Default::default() })
+    })
 }
 
 /// Describes the error as the predicate of a sentence about the node.

@@ -95,7 +95,7 @@ the_alert_has_the_log() {
     eventually prints RestoreDrillFailed skein alert ls
     eventually prints 'cannot decrypt' skein alert ls -o json
     prints 'safe: failed' skein volume ls
-    lacks 'RestoreDrillFailed.*album' skein alert ls
+    lacks 'firing.*album' skein alert ls
 }
 
 for name in intact_files_pass a_corrupt_pack a_lost_pack the_repaired_repository_passes no_backup an_omitted_volume \
