@@ -165,6 +165,9 @@ impl<S: ReadSource> ReadSource for CheckedSource<S> {
                 access.location
             )));
         }
+        if let Some(point) = crate::pipe::POINT.get() {
+            snapshots::set_point(snapshot, point);
+        }
         snapshots::set_warnings(snapshot, &access.problems.warnings());
         Ok(())
     }

@@ -11,12 +11,18 @@ use super::{Column, TableRow, column, image, json, text, wide};
 /// Number of names in a cell. The others are counted.
 const SHOWN: usize = 3;
 
+pub(crate) fn short_commit(commit: &str) -> String {
+    let id = commit.trim_end_matches("-dirty");
+    format!("{id:.8}{}", &commit[id.len()..])
+}
+
 impl TableRow for Deployment {
     const COLUMNS: &'static [Column] = &[
         column("DEPLOYMENT"),
         column("TIME"),
         column("USER"),
         column("OUTCOME"),
+        column("COMMIT"),
         column("IMAGES"),
         wide("CHANGED"),
         column("MESSAGE"),
@@ -43,6 +49,7 @@ impl TableRow for Deployment {
             text::instant(self.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
             self.user.clone(),
             outcome(self).to_owned(),
+            short_commit(&self.commit),
             some(images.into_iter().collect()),
             some(changed.collect()),
             message.join("; "),

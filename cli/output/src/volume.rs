@@ -121,7 +121,10 @@ impl TableRow for StackBackup {
         [
             column("CREATED", row.name()),
             column("AGE", text::age(row.created_at.as_ref(), now)),
-            column("DEPLOYMENT", if point.deployment == 0 { String::new() } else { point.deployment.to_string() }),
+            column(
+                "DEPLOYMENT",
+                if point.deployment == 0 { String::new() } else { point.deployment.to_string() },
+            ),
             column("COMMIT", crate::deployment::short_commit(&point.commit)),
             column("SIZE", text::bytes(row.backups.iter().map(|one| one.size_bytes).sum())),
             column("SIMULTANEOUS", if point.simultaneous { "yes" } else { "no" }.to_owned()),

@@ -20,6 +20,24 @@ impl ApiClient {
         call!(self, RetrySafety::Resumable, operations.restore_node(request), operation)
     }
 
+    pub async fn back_up_stack(&self, request: v1::BackUpStackRequest) -> Result<v1::Operation, Failure> {
+        let request = v1::BackUpStackRequest { request_id: request_id(), ..request };
+        call!(self, RetrySafety::Resumable, operations.back_up_stack(request), operation)
+    }
+
+    pub async fn stack_backups(&self, stack: &str) -> Result<v1::ListStackBackupsResponse, Failure> {
+        let request = v1::ListStackBackupsRequest { stack: stack.to_owned() };
+        call!(self, RetrySafety::WhenNotDone, operations.list_stack_backups(request))
+    }
+
+    pub async fn restore_stack(
+        &self,
+        request: v1::RestoreStackRequest,
+    ) -> Result<v1::RestoreStackResponse, Failure> {
+        let request = v1::RestoreStackRequest { request_id: request_id(), ..request };
+        call!(self, RetrySafety::Resumable, operations.restore_stack(request))
+    }
+
     pub async fn move_data(&self, request: v1::MoveDataRequest) -> Result<v1::Operation, Failure> {
         let request = v1::MoveDataRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Resumable, operations.move_data(request), operation)

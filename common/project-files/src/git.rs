@@ -92,6 +92,21 @@ pub(crate) fn unmodified_files(project: &Path, root: &Path) -> io::Result<BTreeS
     Ok(tracked.into_iter().filter(is_unmodified).map(|(name, _)| name).collect())
 }
 
+/// The commit that is checked out, followed by `-dirty` if a tracked file of the project differs from it. `None` = Git
+/// tracks none of its files.
+#[must_use]
+pub fn commit_of(project: &Path) -> Option<String> {
+    let (top, tracked) = (top_of(project)?, tracked_files(project, project).ok()??);
+    let head = run(top, ["rev-parse", "--verify", "--quiet", "HEAD"].map(OsStr::new)).ok()?;
+    let head = String::from_utf8(head.filter(|_| !tracked.is_empty())?).ok()?;
+    let [diff, cached, quiet, commit, end] =
+        ["diff-index", "--cached", "--quiet", "HEAD", "--"].map(OsStr::new);
+    let inside = join(".".as_ref(), project.strip_prefix(top).ok()?);
+    let is_clean = run(top, [diff, cached, quiet, commit, end, inside.as_ref()]).ok()?.is_some()
+        && unmodified_files(project, project).ok()?.len() == tracked.len();
+    Some(format!("{}{}", head.trim(), if is_clean { "" } else { "-dirty" }))
+}
+
 /// Identifies the tracked files at or below `root`, as they are now. It is the same in every checkout of a commit, and
 /// empty if none has content. A file that cannot be read counts as unchanged.
 ///

@@ -17,7 +17,7 @@ mod physical_path;
 #[cfg(target_os = "linux")]
 mod unpacked_files;
 
-pub use git::tracked_digest;
+pub use git::{commit_of, tracked_digest};
 pub use home_restore::{HomeRestore, Rename, SOURCE_RECORD, source_record};
 pub use ignore_rules::{PathRole, lacks_ignored_content, role_of_path};
 pub use pack_cache::PackCache;

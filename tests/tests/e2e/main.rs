@@ -210,6 +210,7 @@ fn data_tests() -> Vec<MachineTest> {
         survival::a_pause_ends_at_its_limit_and_when_the_agent_dies,
         survival::a_second_disk_is_monitored_and_gets_a_file_back_without_a_stop,
         volumes::a_volume_is_restored_and_moves_to_another_node,
+        volumes::two_services_on_two_nodes_agree_after_a_restore,
     ]
 }
 

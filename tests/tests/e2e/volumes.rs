@@ -152,3 +152,57 @@ pub async fn a_volume_is_restored_and_moves_to_another_node() -> Result<()> {
     cluster.no_containers(LIMIT).await?;
     cluster.finish(&[warnings::STOPPED_MASTERS, warnings::LOST_QUORUM, warnings::TORN_WRITE]).await
 }
+
+/// Each service keeps writing the time in hundredths of a second. At its start, it sets the last value aside.
+const CLOCKS: &str = "x-clock: &clock
+  image: box:1
+  stop_grace_period: 1s
+  command:
+    - sh
+    - -c
+    - |
+      tail -n 1 /data/log >/data/found
+      while sleep 0.05; do cut -d' ' -f1 /proc/uptime | tr -d . >>/data/log; done
+services:
+  db: { <<: *clock, volumes: ['rows:/data'], deploy: { placement: { constraints: [node.hostname == n1] } } }
+  web: { <<: *clock, volumes: ['files:/data'], deploy: { placement: { constraints: [node.hostname == n2] } } }
+volumes: { rows: {}, files: {} }
+";
+
+pub async fn two_services_on_two_nodes_agree_after_a_restore() -> Result<()> {
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
+    for agent in &cluster.agents {
+        agent.machine.import_busybox().await?;
+    }
+    cluster.deploy("shop", CLOCKS).await?;
+    let skein = async |line: &str| {
+        cluster.skein(&Vec::from_iter(line.split(' '))).await.map_err(|error| format!("{error:#}"))
+    };
+    let times = async |file: &str| {
+        let mut found = Vec::new();
+        for replica in ["shop_db.1", "shop_web.1"] {
+            let text = skein(&format!("exec {replica} -- tail -n 1 /data/{file}")).await?;
+            found.push(text.trim().parse::<u64>().map_err(|_| format!("{replica} has {text:?}"))?);
+        }
+        Ok::<_, String>(found)
+    };
+    // The default backups start shortly after the cluster.
+    wait::until("a simultaneous backup", LIMIT, async || {
+        skein("volume backup shop").await?;
+        let table = skein("volume backups shop").await?;
+        wait::expect(table.lines().nth(1).is_some_and(|latest| latest.contains(" yes ")), || table.clone())
+    })
+    .await?;
+    let later = times("log").await.map_err(anyhow::Error::msg)?;
+
+    cluster.skein(&["volume", "restore", "shop"]).await?;
+    // The clocks of the machines count from the same boot.
+    wait::until("both services have the data of one earlier moment", LIMIT, async || {
+        let found = times("found").await?;
+        wait::expect(found[0].abs_diff(found[1]) < 100 && found[0] < later[0], || {
+            format!("{found:?}, {later:?}")
+        })
+    })
+    .await?;
+    cluster.finish(&[]).await
+}

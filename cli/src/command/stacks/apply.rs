@@ -10,6 +10,7 @@ mod options;
 mod preparation;
 mod rehearsal;
 mod reverted;
+mod sealed;
 mod size_limit;
 pub mod transaction;
 
@@ -89,6 +90,8 @@ pub async fn deploy(
     let images =
         async |stack: &mut Stack, known: &[Service]| prepare_images(app, stack, known, options).await;
     let known = Box::pin(prepare(app, &mut stack, preparation, images)).await?.known;
+    // For the commit. The reader sets this only for a project.
+    stack.home.directory = compose_files::project_directory(app, files);
     Box::pin(rehearse(app, &stack, options, None)).await?;
     let Some(started) = Box::pin(start(app, &stack, &known, options, None)).await? else { return Ok(()) };
     wait(app, &stack, &started, options).await?;
@@ -111,6 +114,7 @@ pub(super) async fn start(
     }
     let renews = renewal.is_some();
     let mut request = options.request(renewal);
+    request.commit = skein_project_files::commit_of(&stack.home.directory).unwrap_or_default();
     if options.if_unchanged {
         request.plan_etag = Box::pin(transaction::etag_of(app, stack, known, request.clone())).await?;
     }

@@ -36,6 +36,7 @@ use self::{
 use super::stack::history;
 use crate::{
     app::App,
+    command::resources::volume::stack as data,
     failure::Failure,
     migrate::{self, CommandEffect},
     project::{Project, ProjectArgs},
@@ -94,6 +95,13 @@ pub enum ComposeCommand {
     /// Return the project to an earlier deployment, with its images and files
     #[command(after_help = "Example:\n  skein compose rollback --to 3")]
     Rollback(history::RollbackOptions),
+    /// Back up all data of the project, within one pause
+    #[command(after_help = "Example:\n  skein compose backup")]
+    Backup,
+    /// List the project's restore points, latest first
+    #[command(after_help = "Example:\n  skein compose backups")]
+    Backups,
+    Restore(data::StackRestoreArgs),
     Down(lifecycle::DownArgs),
     Restart(lifecycle::RestartArgs),
     Stop(lifecycle::StopArgs),
@@ -158,6 +166,9 @@ impl ComposeCommand {
             | Self::Create(_)
             | Self::Scale(_)
             | Self::Rollback(_)
+            | Self::Backup
+            | Self::Backups
+            | Self::Restore(_)
             | Self::Build(_)
             | Self::Push(_)
             | Self::Ps(_)
@@ -190,6 +201,11 @@ fn find(app: &App, selection: &ProjectArgs, effect: CommandEffect) -> Result<Pro
     let mut project = Project::find(app, selection)?;
     project.allows_unset_content = effect != CommandEffect::Deploys;
     Ok(project)
+}
+
+async fn down(app: &App, project: &Project, mut args: lifecycle::DownArgs) -> Result<(), Failure> {
+    args.remove_orphans |= orphans::are_removed_by_default(app, project);
+    Box::pin(lifecycle::down(app, project, &args)).await
 }
 
 async fn cp(
@@ -257,11 +273,12 @@ async fn run_command(
         ComposeCommand::Rollback(args) => {
             Box::pin(history::rollback(app, project().await?.stack, args, dry_run)).await
         }
-        ComposeCommand::Down(mut args) => {
-            let project = project().await?;
-            args.remove_orphans |= orphans::are_removed_by_default(app, &project);
-            Box::pin(lifecycle::down(app, &project, &args)).await
+        ComposeCommand::Backup => Box::pin(data::back_up(app, &project().await?.stack, dry_run)).await,
+        ComposeCommand::Backups => data::list(app, &project().await?.stack).await,
+        ComposeCommand::Restore(args) => {
+            Box::pin(data::restore(app, &project().await?.stack, &args, dry_run)).await
         }
+        ComposeCommand::Down(args) => Box::pin(down(app, &project().await?, args)).await,
         ComposeCommand::Restart(args) => Box::pin(lifecycle::restart(app, &project().await?, &args)).await,
         ComposeCommand::Stop(args) => {
             Box::pin(lifecycle::stop(app, &project().await?, &args.names, args.timeout)).await

@@ -41,3 +41,21 @@ fn only_tracked_files_change_the_digest() {
     );
     assert!(!top.join("ran").exists());
 }
+
+#[test]
+fn a_commit_is_dirty_while_a_tracked_file_of_the_project_differs() {
+    let directory = tempfile::tempdir().unwrap();
+    let top = directory.path();
+    let suffix = || commit_of(&top.join("shop")).map(|commit| commit[40..].to_owned());
+    fill(top, "shop/compose.yaml=1 other/code=1");
+    git(top, "init");
+    git(top, "add .");
+    assert_eq!(suffix(), None);
+    git(top, "commit -m first");
+    fill(top, "shop/upload=1 other/code=22");
+    assert_eq!(suffix().as_deref(), Some(""));
+    fill(top, "shop/compose.yaml=22");
+    assert_eq!(suffix().as_deref(), Some("-dirty"));
+    git(top, "add shop/compose.yaml");
+    assert_eq!(suffix().as_deref(), Some("-dirty"));
+}

@@ -7,6 +7,7 @@ mod moves;
 mod origins;
 mod restore_points;
 mod retirement;
+mod stacks;
 mod stopping;
 mod uncovered_data;
 

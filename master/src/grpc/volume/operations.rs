@@ -2,9 +2,11 @@
 //!
 //! Invariant: no call waits for a step, so an operation does not depend on its caller or on this master.
 
+pub(super) mod copies;
 mod moves;
 mod node_restore;
 mod retirement;
+mod stacks;
 mod view;
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
@@ -97,6 +99,45 @@ impl OperationService for Api {
             retirement::retire_node(&leader.volumes, &state, &members, request.into_inner()).await?;
         let operation = current_or_preview(&leader.volumes, &operation);
         Ok(Response::new(v1::RetireNodeResponse { operation: Some(operation) }))
+    }
+
+    async fn clone_stack(
+        &self,
+        request: Request<v1::CloneStackRequest>,
+    ) -> RpcResult<v1::CloneStackResponse> {
+        self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;
+        let leader = on_leader!(self, OperationServiceClient::clone_stack(&request));
+        let state = self.present_state().await?;
+        Ok(Response::new(copies::clone_stack(self, &leader.volumes, &state, request.into_inner()).await?))
+    }
+
+    async fn back_up_stack(
+        &self,
+        request: Request<v1::BackUpStackRequest>,
+    ) -> RpcResult<v1::BackUpStackResponse> {
+        self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;
+        let leader = on_leader!(self, OperationServiceClient::back_up_stack(&request));
+        let state = self.present_state().await?;
+        Ok(Response::new(stacks::back_up(&leader.volumes, &state, request.into_inner()).await?))
+    }
+
+    async fn list_stack_backups(
+        &self,
+        request: Request<v1::ListStackBackupsRequest>,
+    ) -> RpcResult<v1::ListStackBackupsResponse> {
+        let leader = on_leader!(self, OperationServiceClient::list_stack_backups(&request));
+        let state = self.present_state().await?;
+        Ok(Response::new(stacks::list(&leader.volumes, &state, request.into_inner()).await?))
+    }
+
+    async fn restore_stack(
+        &self,
+        request: Request<v1::RestoreStackRequest>,
+    ) -> RpcResult<v1::RestoreStackResponse> {
+        self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;
+        let leader = on_leader!(self, OperationServiceClient::restore_stack(&request));
+        let state = self.present_state().await?;
+        Ok(Response::new(Box::pin(stacks::restore(&leader.volumes, &state, request.into_inner())).await?))
     }
 
     async fn get_operation(

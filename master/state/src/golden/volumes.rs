@@ -358,3 +358,52 @@ fn moves_that_await_their_replicas_load_and_need_level_8() {
     let bytes = golden("awaited_move_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
 }
+
+#[test]
+fn operations_on_stacks_load_and_need_level_8() {
+    use crate::storage::{
+        operations::{
+            BackupCause, Operation, OperationKind, OperationStep, Replacement, ReplicaBackup, StepWork,
+        },
+        volume_backups::BackupSource,
+    };
+    let (service, slot, text) = (ServiceId::from_random(31), Slot::Number(1), || "shop".to_owned());
+    let backup = BackupSource { id: text(), ..BackupSource::default() };
+    let saved = Some(backup.clone());
+    let works = [
+        StepWork::BackUp(ReplicaBackup { service, slot, shares_pause: true, is_captured: true, saved }),
+        StepWork::Replace(Replacement {
+            service: text(),
+            slot,
+            from_stack: text(),
+            from_service: text(),
+            backup,
+        }),
+        StepWork::Stop(vec![text()]),
+        StepWork::Start { services: vec![text()], awaits_ready: true },
+    ];
+    let store = |kind| {
+        let operation = Operation {
+            id: skein_common::OperationId::from_random(1),
+            kind,
+            target: text(),
+            fingerprint: 1,
+            steps: works.clone().map(|work| OperationStep::new(text(), work)).into(),
+            canceled: None,
+            created_at: EPOCH,
+            finished_at: None,
+            deployer: None,
+        };
+        VolumeEffect::Operation(operation.into())
+    };
+    let kinds =
+        [BackupCause::User, BackupCause::Schedule, BackupCause::Release].map(OperationKind::BackUpStack);
+    let effects = kinds.into_iter().chain([OperationKind::RestoreStack]).map(store);
+    let effects = effects.chain([VolumeEffect::Switch { services: vec![service], runs: true }]);
+    let updates = effects.map(|effect| VolumeUpdate { effects: vec![effect], ..VolumeUpdate::default() });
+    let expected: Vec<_> =
+        updates.map(|update| Command::by(Actor::User, CommandKind::VolumeTask(update))).collect();
+    assert!(expected.iter().all(|command| crate::command::required_level(command).number() == 8));
+    let bytes = golden("stack_operation_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
+}

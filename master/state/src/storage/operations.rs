@@ -10,7 +10,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skein_common::{NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
 
-use super::volume_backups::BackupSource;
+use super::{copies::CopyStep, volume_backups::BackupSource};
+use crate::seal::CopyPurpose;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
@@ -36,6 +37,18 @@ pub enum OperationKind {
     MoveData,
     DrainNode(NodeId),
     RetireNode(NodeRetirement),
+    BackUpStack(BackupCause),
+    RestoreStack,
+    /// Makes a sealed copy of the target.
+    CopyStack(CopyPurpose),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupCause {
+    User,
+    Schedule,
+    /// A new image is waiting to be deployed.
+    Release,
 }
 
 /// Removes a working node, after everything has left it.
@@ -75,6 +88,9 @@ pub struct OperationStep {
     /// Set once a step without a task has begun to wait for its result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
+    /// The last lines of the container or command that has made the step fail.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub log: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +104,39 @@ pub enum StepWork {
     Move(DataMove),
     Drain(NodeDrain),
     Retire(RetirementStep),
+    BackUp(ReplicaBackup),
+    Replace(Replacement),
+    /// Stops the services with these names as a user would, and waits for their containers.
+    Stop(Vec<String>),
+    Start {
+        services: Vec<String>,
+        awaits_ready: bool,
+    },
+    Copy(CopyStep),
+}
+
+/// Backs up one replica of a stack.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaBackup {
+    pub service: ServiceId,
+    pub slot: Slot,
+    /// Its pause overlaps those of the operation's other such steps.
+    pub shares_pause: bool,
+    /// Later writes no longer affect the backup. Recorded only before a release, which waits for it.
+    pub is_captured: bool,
+    /// Set once the step has succeeded.
+    pub saved: Option<BackupSource>,
+}
+
+/// Replaces the data of a replica, which need not exist before the step starts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    pub service: String,
+    pub slot: Slot,
+    /// The stack and the service that the backup was taken of.
+    pub from_stack: String,
+    pub from_service: String,
+    pub backup: BackupSource,
 }
 
 /// The steps of a retirement in their order. The moves and the drain follow the first one.
@@ -149,7 +198,9 @@ impl Operation {
             return OperationState::Running;
         }
         // The first step that does not succeed cancels the rest of a retirement.
-        if let OperationKind::RetireNode(_) = self.kind {
+        if let OperationKind::CopyStack(_) | OperationKind::RetireNode(_) | OperationKind::RestoreStack =
+            self.kind
+        {
             let first = self.steps.iter().find(|step| step.is_unsuccessful());
             return first.map_or(OperationState::Succeeded, |step| step.state);
         }
@@ -157,6 +208,12 @@ impl Operation {
         outcomes
             .find(|outcome| self.steps.iter().any(|step| step.state == *outcome))
             .unwrap_or(OperationState::Succeeded)
+    }
+
+    /// The step that finishes a sealed copy, whose name is its target.
+    #[must_use]
+    pub fn copy_step(&self) -> Option<&OperationStep> {
+        self.steps.last().filter(|_| matches!(self.kind, OperationKind::CopyStack(_)))
     }
 
     /// The node whose data the operation gives up, so that its return cancels the operation.
@@ -173,7 +230,11 @@ impl OperationKind {
     pub const fn drained_node(self) -> Option<NodeId> {
         match self {
             Self::DrainNode(node) | Self::RetireNode(NodeRetirement { node, .. }) => Some(node),
-            Self::RestoreNode(_) | Self::MoveData => None,
+            Self::CopyStack(_)
+            | Self::BackUpStack(_)
+            | Self::RestoreStack
+            | Self::RestoreNode(_)
+            | Self::MoveData => None,
         }
     }
 }
@@ -192,6 +253,7 @@ impl OperationStep {
             message: String::new(),
             notes: Vec::new(),
             started_at: None,
+            log: Vec::new(),
         }
     }
 
@@ -213,7 +275,13 @@ impl OperationStep {
 
     #[must_use]
     pub const fn backup(&self) -> Option<&BackupSource> {
-        let StepWork::Restore { backup, .. } = &self.work else { return None };
-        backup.as_ref()
+        match &self.work {
+            StepWork::Restore { backup, .. } | StepWork::BackUp(ReplicaBackup { saved: backup, .. }) => {
+                backup.as_ref()
+            }
+            StepWork::Copy(CopyStep::Restore { backup, .. }) => backup.as_ref(),
+            StepWork::Replace(work) => Some(&work.backup),
+            _ => None,
+        }
     }
 }

@@ -80,19 +80,19 @@ async fn restore_points(
 pub(super) async fn list(
     volumes: &LeaderVolumes,
     state: &ClusterState,
-    stack: &str,
+    v1::ListStackBackupsRequest { stack }: v1::ListStackBackupsRequest,
 ) -> Result<v1::ListStackBackupsResponse, CallError> {
-    required(&[("stack", stack)])?;
-    let (points, listed) = restore_points(volumes, state, stack).await?;
-    let by_id: BTreeMap<_, _> = listed.backups.iter().map(|one| (&one.id, one)).collect();
+    required(&[("stack", &stack)])?;
+    let (points, listed) = restore_points(volumes, state, &stack).await?;
+    let by_id: BTreeMap<_, _> = listed.backups.iter().map(|one| ((&one.id, &one.service), one)).collect();
     let describe = |group: Vec<&Snapshot>| {
-        let mut backups = Vec::from_iter(group.iter().map(|one| by_id[&one.id].clone()));
+        let mut backups = Vec::from_iter(group.iter().map(|one| by_id[&(&one.id, &one.service)].clone()));
         backups.sort_by(|a, b| (&a.service, a.slot).cmp(&(&b.service, b.slot)));
         let latest = backups.iter().filter_map(|one| one.point.clone()).max_by_key(|one| one.deployment);
         let point = v1::BackupPoint { simultaneous: is_simultaneous(&group), ..latest.unwrap_or_default() };
         v1::StackBackup { point: Some(point), created_at: Some(timestamp_to_wire(time_of(&group))), backups }
     };
-    let backups = stack_points::list(state, stack, &points).into_iter().map(describe).collect();
+    let backups = stack_points::list(state, &stack, &points).into_iter().map(describe).collect();
     Ok(v1::ListStackBackupsResponse { backups, warnings: listed.unreadable_locations.clone() })
 }
 

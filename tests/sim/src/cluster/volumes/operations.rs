@@ -9,7 +9,7 @@ use skein_master_planner::volume_tasks::{
 use skein_master_state::{
     Command, CommandKind,
     storage::{
-        operations::OperationState,
+        operations::{OperationKind, OperationState},
         volume_tasks::{TaskStep, VolumeEffect},
     },
 };
@@ -62,6 +62,9 @@ impl SimCluster {
         let CommandKind::VolumeTask(update) = &command.kind else { return };
         for effect in &update.effects {
             let VolumeEffect::Operation(operation) = effect else { continue };
+            if let OperationKind::BackUpStack(_) | OperationKind::RestoreStack = operation.kind {
+                continue;
+            }
             match operation.state() {
                 OperationState::Succeeded => self.count_event("OperationSucceeded"),
                 OperationState::Canceled => self.count_event("OperationCanceled"),
