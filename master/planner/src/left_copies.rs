@@ -46,7 +46,7 @@ pub(crate) fn assess(state: &ClusterState, service: &Service, slot: Slot) -> Vec
     let volumes = state.volumes();
     let (current, named) = (volumes.content_node(service.id, slot), volumes.volume_names(service, slot));
     let mounts = named.iter().zip(service.spec.local_volumes());
-    let always = mounts.filter(|(_, mount)| mount.storage().keeps_node() == KeepsNode::OnceMounted);
+    let always = mounts.filter(|(_, mount)| matches!(mount.storage().keeps_node(), KeepsNode::OnceMounted));
     let needed =
         Vec::from_iter(always.map(|(name, _)| name.clone()).chain(sources(state, service, slot).into_keys()));
     let describe = |left: &LeftCopy| {
