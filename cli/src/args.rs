@@ -149,6 +149,16 @@ mod tests {
     }
 
     #[test]
+    fn a_rehearsal_excludes_the_flags_that_act_outside_the_deployment() {
+        let is_read =
+            |flags: &str| Cli::try_parse_from(format!("skein compose up {flags}").split(' ')).is_ok();
+        assert!(is_read("-d --rehearse --keep-failed") && !is_read("--keep-failed"));
+        for flag in ["--move-home", "--no-recreate", "--no-start", "--watch"] {
+            assert!(is_read(flag) && !is_read(&format!("--rehearse {flag}")), "{flag}");
+        }
+    }
+
+    #[test]
     fn parses_pool_commands() {
         let is_read = |line: &str| Cli::try_parse_from(line.split_whitespace()).is_ok();
         for line in [

@@ -36,6 +36,7 @@ use skein_master_state::{
     maintenance::MaintenanceCommand,
     scaling::sizing::{NodePressure, SizingChange},
     storage::{
+        copies::{Drill, DrillOutcome, StackDrills},
         mirrors::{
             MirrorCommand, MirrorDefinition, MirrorPhase, MirroredVolume,
             protocol::{Attachment, CopyStatus, Progress},
@@ -50,7 +51,7 @@ use super::{
     of_cluster, of_master,
 };
 use crate::{
-    alerting::{AlertFacts, ReceiverTally},
+    alerting::{AlertFacts, ReceiverTally, add_drill_logs},
     instance_counters::InstanceCounters,
     series::{Sample, SeriesSelector},
 };
@@ -245,6 +246,7 @@ fn samples() -> Vec<Sample> {
     alarming(&mut cluster);
     pooled(&mut cluster);
     mirrored(&mut cluster);
+    drilled(&mut cluster, Some(Duration::from_secs(42)));
     let host = HostUsage {
         cpu_millis: 500,
         cpu_total_millis: 2_000,
@@ -407,6 +409,9 @@ fn metric_values_are_correct() {
         ("skein_service_volume_sync_ratio", vec![0.25]),
         ("skein_service_volume_used_ratio", vec![0.5]),
         ("skein_service_backup_pause_ratio", vec![0.8]),
+        ("skein_stack_drill_failed{stack=\"shop\"}", vec![0.0]),
+        ("skein_stack_drill_restore_seconds", vec![42.0]),
+        ("skein_stack_drill_timestamp_seconds", vec![5.0]),
         ("skein_pool_start_seconds", vec![1.5]),
         ("skein_clock_set_seconds", vec![7.0]),
         ("skein_master_backup_last_success_timestamp_seconds", vec![1_000.0]),
@@ -460,4 +465,44 @@ fn fail_verification(cluster: &mut testing::Cluster) {
         task: Some(task.into()),
         effects: Vec::new(),
     }));
+}
+
+/// Creates a stack with a drill, which has failed unless it has a time.
+fn drilled(cluster: &mut Cluster, restore_time: Option<Duration>) {
+    let mut spec = testing::replicated("shop_db", 0);
+    spec.labels.insert(skein_common::service::STACK_LABEL.to_owned(), "shop".to_owned());
+    cluster.create(spec);
+    let last = Some(Drill {
+        at: Timestamp::from_unix_ms(5_000),
+        outcome: if restore_time.is_some() { DrillOutcome::Checked } else { DrillOutcome::Failed },
+        restore_time,
+        backup_at: None,
+        not_tested: Vec::new(),
+        problem: "the check failed".to_owned(),
+        log: vec!["connected".to_owned(), "no rows".to_owned()],
+    });
+    let effects =
+        vec![VolumeEffect::Drilled("shop".to_owned(), Arc::new(StackDrills { last, postponed: None }))];
+    let sequence = cluster.state.volume_tasks().sequence;
+    cluster.accept(CommandKind::VolumeTask(VolumeUpdate { sequence, task: None, effects }));
+}
+
+#[test]
+fn the_alert_of_a_failed_drill_has_its_log_and_is_not_rewritten() {
+    let mut cluster = Cluster::new(1);
+    drilled(&mut cluster, None);
+    let labels = BTreeMap::from(
+        [("alertname", "RestoreDrillFailed"), ("stack", "shop")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned())),
+    );
+    let step = |change| vec![AlertStep { labels: labels.clone(), change }];
+    let mut steps =
+        step(AlertChange::Begin { annotations: BTreeMap::new(), value: "1".to_owned(), fires: true });
+    add_drill_logs(&cluster.state, &mut steps);
+    cluster.accept(CommandKind::Alerts(AlertPass { steps, ..AlertPass::default() }));
+    assert_eq!(cluster.state.alerts().alert(&labels).unwrap().annotations["log"], "connected\nno rows");
+
+    let mut steps = step(AlertChange::Fire { annotations: BTreeMap::new(), value: "1".to_owned() });
+    add_drill_logs(&cluster.state, &mut steps);
+    assert!(steps.is_empty(), "{steps:?}");
 }
