@@ -298,8 +298,10 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
     let volumes = VolumeStreams::new("volume tasks", dispatch.registry.clone(), tasks.clone());
     let images = LeaderImages::new(&sessions);
     let holders = HolderLinks::new(images.clone(), sessions.epoch);
-    let volumes =
-        LeaderVolumes::new(config.store.clone(), config.security.clone(), Arc::new(volumes), holders);
+    let exec = Arc::new(ExecStreams::new("commands", dispatch.registry.clone(), tasks.clone()));
+    let (store, security, usage) =
+        (config.store.clone(), config.security.clone(), receivers.measurements.usage.clone());
+    let volumes = LeaderVolumes::new(store, security, Arc::new(volumes), holders, exec.clone(), usage);
     let logs = Arc::new(LogStreams::new("logs", dispatch.registry.clone(), tasks.clone()));
     LeaderServices {
         volumes: Arc::new(volumes),
@@ -308,7 +310,7 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
         log_transfers: LogTransfers::new(config.store.clone(), logs.clone()),
         logs,
         stored_metrics: config.stored_metrics.clone(),
-        exec: Arc::new(ExecStreams::new("commands", dispatch.registry.clone(), tasks.clone())),
+        exec,
         measurements: receivers.measurements.clone(),
         metrics: Arc::new(metrics),
         autoscaler: receivers.autoscaler.clone(),

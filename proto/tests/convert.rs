@@ -361,6 +361,7 @@ fn backup() -> BackupPolicy {
             max_age: Some(Duration::from_hours(2)),
         }),
         unfenced: true,
+        check: words("check"),
     }
 }
 
@@ -469,7 +470,7 @@ prop_compose! {
             disruption: replicas.map(DisruptionBudget::MinAvailable),
             balance: balance(container_port),
             autoscale: replicas.filter(|replicas| *replicas > 0).map(|_| Box::new(autoscale(container_port))),
-            networking: skein_common::service::ServiceNetworking { dnsrr: replicas.is_some(), ipv6: replicas.is_none(), ..Default::default() },
+            networking: skein_common::service::ServiceNetworking { dnsrr: replicas.is_some(), ipv6: replicas.is_none(), needs_internet: true, ..Default::default() },
             aliases: replicas.map(|_| "db.internal".to_owned()).into_iter().collect(),
             sizing: replicas.filter(|replicas| *replicas > 0).map(|replicas| Box::new(skein_common::service::SizingPolicy {
                 min: Resources::ZERO,

@@ -42,6 +42,9 @@ pub struct BackupPolicy {
     /// Opts out of [`ServiceSpec::is_replaceable`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unfenced: bool,
+    /// Runs in the container of a sealed copy, and fails if the restored data is wrong; empty = none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub check: Vec<String>,
 }
 
 /// The conditions under which a replica resumes from its last backup on another node.
@@ -235,6 +238,9 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     } else if !policy.exclude.is_empty() && matches!(policy.method, BackupMethod::Dump { .. }) {
         found.add("spec.backup.exclude", "cannot be combined with dump, which does not read volumes");
     }
+    if policy.check.first().is_some_and(String::is_empty) {
+        found.add("spec.backup.check", "a command is required");
+    }
     check_volumes(spec, policy, found);
     check_programs(&policy.method, found);
 }
@@ -310,6 +316,7 @@ mod tests {
             (BackupPolicy { exclude: vec!["a\nb".to_owned()], ..none() }, vec!["spec.backup.exclude"]),
             (BackupPolicy { exclude: words("a"), ..method(dump("psql")) }, vec!["spec.backup.exclude"]),
             (BackupPolicy { timeout: Some(Duration::ZERO), ..none() }, vec!["spec.backup.timeout"]),
+            (BackupPolicy { check: vec![String::new()], ..none() }, vec!["spec.backup.check"]),
             (keep(0), vec!["spec.backup.keep"]),
             (keep(1_001), vec!["spec.backup.keep"]),
         ] {

@@ -30,6 +30,9 @@ pub struct ServiceNetworking {
     /// The fields above are in effect. The state machine sets this from the cluster's mode, which makes the switch an
     /// ordinary rollout.
     pub routed: bool,
+    /// The service cannot start without the internet, so sealed copies omit it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_internet: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -153,7 +156,8 @@ impl ServiceSpec {
     }
 
     pub(super) fn check_networking(&self, found: &mut Violations) {
-        let ServiceNetworking { networks, host, path, dnsrr: _, ipv6: _, routed: _ } = &self.networking;
+        let ServiceNetworking { networks, host, path, dnsrr: _, ipv6: _, routed: _, needs_internet: _ } =
+            &self.networking;
         let field = "spec.networking.networks";
         if networks.len() > MAX_NETWORKS {
             found.add(field, format!("too many networks: {} (the limit is {MAX_NETWORKS})", networks.len()));

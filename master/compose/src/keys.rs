@@ -260,6 +260,7 @@ pub const EXTENSION: KeyTable = &[
     ("job", Read),
     ("judge_traffic", Read),
     ("monitoring", Read),
+    ("needs_internet", Read),
     ("priority", Read),
     ("probes", Read),
     ("progress_deadline", Read),
@@ -277,6 +278,7 @@ pub const SIZING: KeyTable = &[("auto", Read), ("max", Read), ("min", Read)];
 pub const SIZE: KeyTable = &[("cpus", Read), ("memory", Read)];
 pub const MONITORING: KeyTable = &[("interval", Read)];
 pub const BACKUP: KeyTable = &[
+    ("check", Read),
     ("dump", Read),
     ("exclude", Read),
     ("fence", Read),

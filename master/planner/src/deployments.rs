@@ -32,7 +32,7 @@ use crate::monitored::MonitoredInstance;
 const MAX_FAILURES: usize = 10;
 
 /// A verdict whose failures do not have their logs yet.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DraftVerdict {
     pub verdict: DeploymentVerdict,
     /// For each failure, the instance whose output explains it.

@@ -16,8 +16,10 @@ use skein_master_planner::{
     storage_admission::StorageIntent,
 };
 use skein_master_state::{
-    ClusterState, CommandKind, CommandOutcome, Rejection, authorization::authorize_read, command::ObjectKind,
-    workloads::deployments::Deployment,
+    ClusterState, CommandKind, CommandOutcome, Rejection,
+    authorization::authorize_read,
+    command::ObjectKind,
+    workloads::deployments::{DeployStack, Deployment},
 };
 use skein_proto::v1::{self, stack_service_server::StackService};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -203,6 +205,17 @@ impl Api {
         read::complete_state(&self.store, v1::Consistency::Linearizable.into()).await
     }
 
+    /// The command of a deployment that the cluster would accept from the caller now.
+    pub(super) async fn decode_release(
+        &self,
+        request: v1::DeployStackRequest,
+    ) -> Result<DeployStack, CallError> {
+        let request = v1::DeployStackRequest { validate_only: true, request_id: String::new(), ..request };
+        self.deploy(request.clone(), None).await?;
+        let state = self.state_for_deployment(&request.stack).await?;
+        Ok(self.decode_deployment(&state, request, None)?.deploy)
+    }
+
     async fn deploy(
         &self,
         mut request: v1::DeployStackRequest,
@@ -210,12 +223,14 @@ impl Api {
     ) -> Result<v1::DeployStackResponse, CallError> {
         let (include_services, predicts) = (request.include_services, request.predict_instances);
         let expected_etag = std::mem::take(&mut request.plan_etag);
-        let intent = StorageIntent {
+        let mut intent = StorageIntent {
             accepts_change: request.accept_storage_change,
             external: std::mem::take(&mut request.external_volumes),
             single_files: std::mem::take(&mut request.single_files),
         };
         let before = self.state_for_deployment(&request.stack).await?;
+        // A sealed copy has its own volumes instead.
+        intent.external.retain(|_| before.seal(&request.stack).is_none());
         let request::DecodedDeployment { mut deploy, write, requested, warnings: notes } =
             self.decode_deployment(&before, request, upload)?;
         plan::authorize_specs(&before, &deploy.services)?;

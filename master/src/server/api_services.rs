@@ -71,7 +71,7 @@ pub(super) fn api_routes(api: &Arc<Api>, bytes: usize, health: HealthServer<impl
         OwnerServiceServer up to bytes;
         BackupServiceServer up to bytes;
         VolumeServiceServer up to bytes;
-        OperationServiceServer up to bytes;
+        OperationServiceServer up to bytes.max(skein_proto::MAX_MESSAGE_BYTES);
         ClusterKeyServiceServer up to bytes;
     }
     let agents = AgentServiceServer::from_arc(api.clone())

@@ -201,7 +201,7 @@ pub struct SealedVersion {
 }
 
 /// Changes the cluster's access control data.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessCommand {
     SetUser {
         user: Arc<User>,

@@ -8,6 +8,7 @@ mod alerts;
 mod autoscale;
 mod certificates;
 mod command_runs;
+mod copies;
 mod data_locations;
 mod deployments;
 mod events;

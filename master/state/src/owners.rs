@@ -248,7 +248,8 @@ pub(crate) fn port_name(protocol: Protocol, port: u16) -> String {
 }
 
 /// Whether the name starts with `STACK_`.
-pub(crate) fn has_prefix(name: &str, stack: &str) -> bool {
+#[must_use]
+pub fn has_prefix(name: &str, stack: &str) -> bool {
     name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_'))
 }
 

@@ -33,7 +33,7 @@ const WITHOUT_TRACES: &str = "
 const ONLY_REJECTED: &str = "
     CreateService CreateConfig DeleteConfig DeleteSecret DeleteImage PushImage RollBackStack ControlRollout Exec
     ListInstanceEvents ListDecisions AutoscaleService/Explain RestoreVolumeBackup ReleaseVolumes StartStack
-    LocateProject";
+    CloneStack LocateProject";
 
 fn is_in(list: &str, name: &str) -> bool {
     list.split_whitespace().any(|one| name == one || name.ends_with(&format!("/{one}")))
@@ -74,6 +74,7 @@ fn request(state: &ClusterState, method: &MethodDescriptor, tenant: Tenant) -> V
                 let mut all = state.volume_tasks().operations();
                 json!(all.find(|one| one.deployer.as_deref() == Some(tenant.word))?.id.to_string())
             }
+            ("CloneStack", "name") => return None,
             ("RestoreNode", "node") => json!("n2"),
             ("SetSecret", "content") => json!("YWJj"),
             ("GetNode", "node") => json!("n1"),
@@ -98,6 +99,7 @@ fn request(state: &ClusterState, method: &MethodDescriptor, tenant: Tenant) -> V
                 | "all_clusters"
                 | "pushed_only"
                 | "fresh_start"
+                | "drill"
                 | "accept_storage_change",
             ) => json!(true),
             _ => return None,

@@ -21,7 +21,15 @@ pub(super) fn of_service(reader: &mut FieldReader<'_>, wire: v1::ServiceNetworki
         external,
     };
     let networks = wire.networks.into_iter().map(attachment).collect();
-    ServiceNetworking { networks, host: wire.host, dnsrr: wire.dnsrr, ipv6: wire.ipv6, path, routed: false }
+    ServiceNetworking {
+        networks,
+        host: wire.host,
+        dnsrr: wire.dnsrr,
+        ipv6: wire.ipv6,
+        path,
+        routed: false,
+        needs_internet: wire.needs_internet,
+    }
 }
 
 /// Omits what the state machine has filled in, so that a stored spec equals the one that the user sent.
@@ -39,6 +47,7 @@ pub(super) fn service_to_wire(networking: &ServiceNetworking) -> Option<v1::Serv
         host: networking.host,
         dnsrr: networking.dnsrr,
         ipv6: networking.ipv6,
+        needs_internet: networking.needs_internet,
         path: path.into(),
     };
     (wire != v1::ServiceNetworking::default()).then_some(wire)

@@ -22,6 +22,9 @@ pub use self::{
     rng::SimRng,
     routing::PlainRouting,
     shrink::shrink,
-    story::{Action, Conditions, Defect, NodeAction, Release, StackControl, Step, StoredStory, Story},
+    story::{
+        Action, Conditions, CopyAction, Defect, Interruption, NodeAction, Release, StackControl, Step,
+        StoredStory, Story,
+    },
     workload::{Survey, Workload},
 };

@@ -4,6 +4,7 @@
 //! nothing, so any subset of the steps is also a story. That allows `shrink` to remove steps.
 
 mod app;
+mod copies;
 mod hardship;
 mod lifetime;
 mod mirrors;
@@ -23,6 +24,7 @@ pub use self::{
         AUTOSCALED, App, CRASHING_IMAGE, FAILING_COMMAND, NETWORK_SHARE, PORT, VERSION, VOLUME_IMAGE,
         listen_on, migration, set_version,
     },
+    copies::{CopyAction, Interruption},
     hardship::{Conditions, Fault, Hardship},
     mirrors::{MirrorAction, MirrorRole},
     project::{Checkout, ComposeCommand, PROJECT, Part, SEED_COMMAND},
@@ -100,6 +102,8 @@ pub enum Action {
         target: usize,
         to: usize,
     },
+    /// The user waits for a clone, drill or rehearsal of the project.
+    Copy(CopyAction),
     Mirror(MirrorAction),
     /// The selected machine is destroyed, and the user removes its node by force.
     RemoveMachine(usize),

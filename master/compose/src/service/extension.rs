@@ -103,6 +103,8 @@ pub fn read(
         origins.add("spec.monitoring_interval", &field.path, field.node.at);
         spec.monitoring_interval = field.duration(report);
     }
+    spec.networking.needs_internet =
+        section.get("needs_internet").and_then(|one| one.boolean(report)) == Some(true);
     spec.update.ignores_traffic =
         section.get("judge_traffic").and_then(|one| one.boolean(report)) == Some(false);
     if let Some(field) = section.get("progress_deadline") {

@@ -27,6 +27,12 @@ fn traffic_judges_a_release_unless_the_file_opts_out() {
 }
 
 #[test]
+fn a_service_can_declare_that_it_needs_the_internet() {
+    assert!(only("x-skein: { needs_internet: true }").networking.needs_internet);
+    assert!(!only("x-skein: { needs_internet: false }").networking.needs_internet);
+}
+
+#[test]
 fn high_availability_changes_the_default_order() {
     for (update, order) in [
         ("parallelism: 2", UpdateOrder::Automatic),

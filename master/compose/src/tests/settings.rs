@@ -434,6 +434,7 @@ fn backup_policy_uses_compose_volume_names() {
     assert_eq!(read(whole), expected);
     assert_eq!(read("{ stop: true, pause: false }").method, BackupMethod::Stop);
     assert_eq!(read("{ pause: false }").method, BackupMethod::Unpaused);
+    assert_eq!(read("{ check: test -s /data/a }").check, words("test -s /data/a"));
     assert!(read("{ on_node_loss: restore }").cron.is_empty() && !read("{ schedule: off }").is_scheduled());
     assert_eq!((read("{ fence: false }").unfenced, read("{ fence: true }").unfenced), (true, false));
     let dump = BackupMethod::Dump { dump: words("dump -a"), load: words("load") };

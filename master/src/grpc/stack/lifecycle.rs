@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_common::{InstanceId, Violations};
+use skein_common::{InstanceId, Violations, node::Liveness};
 use skein_master_planner::{
     orchestrator::{
         missing_containers,
@@ -204,7 +204,11 @@ fn progress(state: &ClusterState, stack: &str) -> v1::GetStackProgressResponse {
         list.push(format!("{}: {}", service.spec.name, summary::summary(state, service, &readiness)));
     }
     let removal = state.removal(stack);
-    if removal.is_some_and(|removal| removal.phase == RemovalPhase::Volumes) {
+    // The volumes of a copy are deleted later if a node is down.
+    let is_copy_left = state.seal(stack).is_some()
+        && state.services_of_stack(stack).next().is_none()
+        && state.nodes().all(|node| node.liveness == Liveness::Ready);
+    if is_copy_left || removal.is_some_and(|removal| removal.phase == RemovalPhase::Volumes) {
         pending.push("deleting volumes".to_owned());
     }
     let removal = removal.map(|removal| v1::StackRemoval {

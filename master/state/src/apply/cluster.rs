@@ -97,6 +97,7 @@ fn with_kept_settings(mut new: ClusterConfig, old: &ClusterConfig) -> ClusterCon
     keep(&mut new.networking.route_keys_on_disk, old.networking.route_keys_on_disk.as_ref());
     keep(&mut new.sizing.enabled, old.sizing.enabled.as_ref());
     keep(&mut new.volume_backups.schedule, old.volume_backups.schedule.as_ref());
+    keep(&mut new.volume_backups.drill, old.volume_backups.drill.as_ref());
     keep(&mut new.volume_backups.max_pause_seconds, old.volume_backups.max_pause_seconds.as_ref());
     keep(&mut new.fail_on_unhealthy_dependency, old.fail_on_unhealthy_dependency.as_ref());
     new

@@ -1,5 +1,6 @@
 //! Applies backups, restores, moves and losses of volumes.
 
+mod copies;
 pub(super) mod data_locations;
 pub(super) mod lost_data;
 pub(super) mod mirrors;

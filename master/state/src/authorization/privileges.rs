@@ -97,7 +97,8 @@ pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'
     found.options(spec.container.options());
     found.placement(placement);
     // See `names` for `networks`.
-    let ServiceNetworking { host, networks: _, dnsrr: _, ipv6: _, path: _, routed: _ } = networking;
+    let ServiceNetworking { host, networks: _, dnsrr: _, ipv6: _, path: _, routed: _, needs_internet: _ } =
+        networking;
     if *host {
         // Nodes reach all instances, so this grants as much as mounting `/`.
         found.add(Privilege::BindMounts, "the host network".to_owned(), Extent::Described);
@@ -282,7 +283,7 @@ fn harmless_parts(spec: &ServiceSpec) {
     } = spec.balance;
     let JobPolicy { backoff_limit: _, active_deadline: _, ttl_after_finished: _, gang: _ } = spec.job;
     if let Some(policy) = spec.backup.as_deref() {
-        let BackupPolicy { cron: _, time_zone: _, volumes: _, keep: _, method: _, on_node_loss: _, unfenced: _, exclude: _, timeout: _ } = policy;
+        let BackupPolicy { cron: _, time_zone: _, volumes: _, keep: _, method: _, on_node_loss: _, unfenced: _, exclude: _, timeout: _, check: _ } = policy;
     }
     for Route { tls, host: _, path: _, port: _, listen: _, request_timeout: _, rules: _ } in &spec.routes {
         let (None | Some(RouteTls { certificate: _, key: _, redirect_from: _, acme: _ })) = tls;

@@ -143,9 +143,14 @@ impl ClusterState {
         edit_shared(&mut self.volume_tasks.operations, |operation| {
             reset.past(operation.finished_at.iter_mut().chain([&mut operation.created_at]));
         });
+        edit_shared(&mut self.volume_tasks.drills, |drills| {
+            let postponed = drills.postponed.as_mut().map(|(at, _)| at);
+            reset.past(drills.last.iter_mut().map(|last| &mut last.at).chain(postponed));
+        });
         edit_shared(&mut self.acme.hosts, |host| {
             reset.deadlines(host.failure.as_mut().map(|one| &mut one.retry_at));
         });
+        edit_shared(&mut self.seals, |seal| reset.period(&mut seal.created_at, &mut seal.expires_at));
         edit_shared(&mut self.images, |image| reset.past([&mut image.pushed_at]));
         edit(&mut self.pressures, |one| reset.past(one.shortage.as_mut().map(|(_, since)| since)));
         self.limit_request_times(now);

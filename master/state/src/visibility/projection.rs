@@ -37,6 +37,7 @@ impl ClusterState {
             last_event: self.last_event,
             events: filtered(&self.events, |_, event| self.shows_event(scope, event)),
             removals: filtered(&self.removals, |stack, _| scope.includes(stack)),
+            seals: filtered(&self.seals, |stack, _| scope.includes(stack)),
             removed_images: filtered(&self.removed_images, |(stack, _), _| scope.includes(stack)),
             deployments: filtered(&self.deployments, |stack, _| scope.includes(stack)),
             images: filtered(&self.images, |_, image| scope.includes(&image.spec.stack)),
@@ -66,6 +67,7 @@ impl ClusterState {
         self.volumes.copy_mirrors(&all.volumes, |stack| scope.includes(stack));
         self.handovers = filtered(&all.handovers, |_, one| own.contains(&one.from) && own.contains(&one.to));
         self.volume_tasks.tasks = filtered(&all.volume_tasks.tasks, |_, task| scope.includes(&task.stack));
+        self.volume_tasks.drills = filtered(&all.volume_tasks.drills, |stack, _| scope.includes(stack));
         own.iter().filter_map(|id| all.service(*id)).for_each(|service| self.put_service(service.clone()));
         own.iter()
             .flat_map(|id| all.instances_of(*id))

@@ -26,6 +26,7 @@ pub(super) fn backup_policy(reader: &mut FieldReader<'_>, wire: v1::BackupPolicy
         },
         on_node_loss: wire.on_node_loss.map(|wire| node_loss_restore(reader, wire)),
         unfenced: wire.unfenced,
+        check: wire.check,
     }
 }
 
@@ -61,6 +62,7 @@ impl From<&BackupPolicy> for v1::BackupPolicy {
                 max_age: rule.max_age.map(duration_to_wire),
             }),
             unfenced: policy.unfenced,
+            check: policy.check.clone(),
         }
     }
 }

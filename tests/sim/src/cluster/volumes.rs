@@ -2,6 +2,7 @@
 
 pub(super) mod backups;
 pub(super) mod bindings;
+mod copies;
 pub(super) mod data;
 pub(super) mod holders;
 pub(super) mod mirrors;

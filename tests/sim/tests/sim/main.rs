@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // the allowance for tests does not reach their helper functions
 
+mod copies;
 mod isolation;
 mod lost_nodes;
 mod mirrors;

@@ -67,7 +67,7 @@ fn read_section(
     report: &mut DiagnosticReport,
 ) -> Option<BackupPolicy> {
     let section = field.section(keys::BACKUP, report)?;
-    for key in ["schedule", "time_zone", "keep", "on_node_loss", "exclude", "timeout"] {
+    for key in ["schedule", "time_zone", "keep", "on_node_loss", "exclude", "timeout", "check"] {
         if let Some(field) = section.get(key) {
             let spec_field = if key == "schedule" { "cron" } else { key };
             origins.add(format!("spec.backup.{spec_field}"), &field.path, field.node.at);
@@ -91,6 +91,7 @@ fn read_section(
         keep: section.get("keep").and_then(|field| keep(&field, report)).unwrap_or_default(),
         method: method(field, &section, report)?,
         on_node_loss: section.get("on_node_loss").and_then(|field| node_loss(&field, report)),
+        check: section.get("check").and_then(|field| field.words(report)).unwrap_or_default(),
         unfenced: section.get("fence").and_then(|field| field.boolean(report)) == Some(false),
     })
 }

@@ -47,7 +47,7 @@ pub const EXTENSION: Syntax = Section(
         ("devices", Map(&Either(&NUMBER, &DEVICE))),
         ("disruption", Section(keys::DISRUPTION, &[("max_unavailable min_available", COUNT)])),
         ("job", JOB),
-        ("judge_traffic", FLAG),
+        ("judge_traffic needs_internet", FLAG),
         ("monitoring", Section(keys::MONITORING, &[("interval", DURATION)])),
         ("priority", Integer(0, 100)),
         ("probes", Section(keys::PROBES, &[("liveness readiness startup", PROBE)])),
@@ -106,7 +106,7 @@ const SCHEDULE: Syntax = Section(
 const BACKUP: Syntax = Section(
     keys::BACKUP,
     &[
-        ("dump exclude hold load volumes", TEXTS),
+        ("check dump exclude hold load volumes", TEXTS),
         ("fence pause stop", FLAG),
         ("keep", Section(keys::BACKUP_KEEP, &[("daily last monthly weekly", COUNT)])),
         ("on_node_loss", Either(&Choice("wait restore"), &NODE_LOSS)),

@@ -54,6 +54,7 @@ impl SimCluster {
             .or_else(|| Some(format!("{:?} is active", state.volume_tasks().active_operations().next()?)))
             .or_else(|| self.unconverged_stack())
             .or_else(|| self.unconverged_project())
+            .or_else(|| self.unconverged_copy())
             .or_else(|| self.unconverged_backups())
             .or_else(|| self.unconverged_mirror())
             .or_else(scaling)

@@ -19,7 +19,7 @@ use skein_master_state::{
     storage::volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
-use super::moves::RequestedMove;
+use super::{copies::CopyCall, moves::RequestedMove};
 use crate::{
     cluster::{
         ProposalOrigin, SimCluster, SimEvent,
@@ -37,6 +37,7 @@ const FIRST: Slot = Slot::Number(1);
 pub struct VolumeDriver {
     requests: Vec<(VolumeWork, NodeId)>,
     pub(super) moves: Vec<RequestedMove>,
+    pub(super) copies: Vec<CopyCall>,
     /// The moves that are between their two passes.
     pub(super) streams: BTreeSet<VolumeTaskId>,
     tasks: VolumeLoop<()>,
@@ -203,6 +204,14 @@ impl SimCluster {
             })
             .or_else(|| {
                 super::moves::start(&planner, OperationId::from_random(id.get()), &driver.moves.pop()?)
+            })
+            .or_else(|| {
+                let call = driver.copies.pop()?;
+                super::copies::decide(
+                    &planner,
+                    call,
+                    self.repository.iter().map(|(backup, _)| backup.clone()).collect(),
+                )
             })
             .or_else(|| failed.find_map(|(service, slot, _)| planner.accept_data((service, slot)).ok()));
         driver.is_committing = next.is_some();

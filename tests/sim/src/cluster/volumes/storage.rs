@@ -14,6 +14,7 @@ use crate::cluster::{ProposalOrigin, SimCluster};
 impl SimCluster {
     pub(in crate::cluster) fn delete_due_volumes(&mut self) {
         let Some(master) = self.raft.leader else { return };
+        self.delete_copies(master);
         let (state, epoch) = (self.raft.state.clone(), self.raft.epoch);
         let mut effects = Vec::new();
         for (id, volume) in state.volumes().expired_volumes(self.master_time(master)) {
@@ -40,7 +41,7 @@ impl SimCluster {
         }
     }
 
-    fn delete_volume(&mut self, node: usize, volume: &str) -> Option<VolumeEffect> {
+    pub(super) fn delete_volume(&mut self, node: usize, volume: &str) -> Option<VolumeEffect> {
         let machine = &self.nodes[node];
         let mut directories = machine.engine.containers.keys().filter_map(|id| machine.engine.directory(id));
         let is_free = replica_needing(&self.raft.state, machine.id, volume).is_none()
