@@ -2530,6 +2530,18 @@ pub struct VolumeBackupConfig {
     /// current value. Default: 5.
     #[prost(uint32, optional, tag = "12")]
     pub max_pause_seconds: ::core::option::Option<u32>,
+    /// For a directory or a bucket: save backups in the cluster, and then copy them and the cluster's state there. An
+    /// update that leaves it unset keeps the current value. Default: false.
+    #[prost(bool, optional, tag = "13")]
+    pub keep_in_cluster: ::core::option::Option<bool>,
+    /// Earlier locations that are still read, as LOCATION?KEY=VALUE&... with the settings above. The masters add an entry
+    /// when the location changes. An update without entries keeps the current ones, and an empty entry is dropped.
+    #[prost(string, repeated, tag = "14")]
+    pub former_locations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// When each stack with backups gets a restore drill: a cron expression in UTC, or `off`. An update that leaves it empty
+    /// keeps the current value. Default: off.
+    #[prost(string, tag = "40")]
+    pub drill: ::prost::alloc::string::String,
 }
 /// How automatic certificates are obtained.
 #[derive(Debug)]
@@ -4533,6 +4545,9 @@ pub struct NodeData {
     /// Whether its owner still needs it.
     #[prost(enumeration = "DataNeed", tag = "4")]
     pub need: i32,
+    /// It was left behind, but may be the latest data of its owner that survives.
+    #[prost(bool, tag = "5")]
+    pub best_copy: bool,
 }
 /// A volume in a node's container engine.
 #[derive(Debug)]
@@ -6646,7 +6661,7 @@ pub struct VolumeTask {
     >,
     #[prost(
         oneof = "volume_task::Task",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 18, 19"
     )]
     pub task: ::core::option::Option<volume_task::Task>,
 }
@@ -6696,6 +6711,12 @@ pub mod volume_task {
         /// Write volumes that move to this node.
         #[prost(message, tag = "15")]
         ReceiveVolumes(super::ReceiveVolumes),
+        /// Check that a restore fits on the node's disks.
+        #[prost(message, tag = "18")]
+        CheckSpace(super::CheckRestoreSpace),
+        /// Copy backups from the repository to another location.
+        #[prost(message, tag = "19")]
+        Upload(super::UploadVolumeBackups),
     }
 }
 /// A writable path at a project's home.
@@ -6777,6 +6798,21 @@ pub struct S3Access {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct OpenVolumeRepository {}
+/// Copies the backups that another location lacks. Each keeps its ID.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct UploadVolumeBackups {
+    /// The destination, which is created if necessary.
+    #[prost(message, optional, tag = "1")]
+    pub to: ::core::option::Option<VolumeRepository>,
+    /// Default: the agent's cluster.
+    #[prost(message, optional, tag = "2")]
+    pub scope: ::core::option::Option<VolumeBackupScope>,
+    /// For a directory: a backup of the cluster's state, which replaces the previous one there.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub state: ::prost::bytes::Bytes,
+}
 /// Selects the backups that belong to a cluster.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6833,6 +6869,12 @@ pub struct BackUpVolumes {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The leader's ID of the task. If set, report BACKUP_PHASE_CAPTURED, and save the point in the response.
+    #[prost(string, tag = "40")]
+    pub task_id: ::prost::alloc::string::String,
+    /// For `stage`: also report the earlier phases, so that the pause overlaps those of the stack's other backups.
+    #[prost(bool, tag = "41")]
+    pub shares_pause: bool,
     /// How the data is kept consistent during the backup. If unset, volumes are copied while in use. If the instance must
     /// be stopped, the masters stop it themselves.
     #[prost(oneof = "back_up_volumes::Consistency", tags = "5, 6, 7, 11")]
@@ -6859,6 +6901,27 @@ pub mod back_up_volumes {
         #[prost(message, tag = "11")]
         Stage(super::StageVolumes),
     }
+}
+/// The moment in the life of a stack that a backup belongs to.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BackupPoint {
+    /// ID of the operation that took the backup along with others. Empty if it was taken alone.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The number of the stack's replicas that had data to save.
+    #[prost(uint32, tag = "2")]
+    pub replicas: u32,
+    /// The number of the stack's latest deployment, or 0.
+    #[prost(uint64, tag = "3")]
+    pub deployment: u64,
+    /// As in Deployment.commit.
+    #[prost(string, tag = "4")]
+    pub commit: ::prost::alloc::string::String,
+    /// The writers of all those replicas were paused at the same moment.
+    #[prost(bool, tag = "5")]
+    pub simultaneous: bool,
 }
 /// A command that runs in the container.
 #[derive(Debug)]
@@ -6913,6 +6976,18 @@ pub struct RestoreVolumes {
     /// Restore `path` while containers use the volume, if it is missing. Otherwise, the result has no backup.
     #[prost(bool, tag = "9")]
     pub only_missing: bool,
+}
+/// Changes nothing. The result has the backup, with a warning if its restore would not fit.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CheckRestoreSpace {
+    /// The restore. Its `targets` are required, also for a dump.
+    #[prost(message, optional, tag = "1")]
+    pub restore: ::core::option::Option<RestoreVolumes>,
+    /// Disk space that other restores will take first.
+    #[prost(uint64, tag = "2")]
+    pub reserved_bytes: u64,
 }
 /// Lists the backups of one replica, or all backups.
 #[derive(Debug)]
@@ -7173,6 +7248,12 @@ pub struct VolumeTaskResult {
     /// The result of SurveyNodeStorage.start_needs. An agent of version 0.7 leaves it unset.
     #[prost(message, optional, tag = "7")]
     pub unmet_start_needs: ::core::option::Option<UnmetStartNeeds>,
+    /// Set by the leader when it merges the lists of several locations: why each of these could not be read.
+    #[prost(map = "string, string", tag = "20")]
+    pub unreadable_locations: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7217,6 +7298,26 @@ pub struct VolumeBackup {
     /// How long the writers were frozen. Set only in the result of a backup with the default method.
     #[prost(message, optional, tag = "13")]
     pub pause: ::core::option::Option<::prost_types::Duration>,
+    /// In a list: the locations that have the backup, such as `cluster` and s3://BUCKET/PREFIX.
+    #[prost(string, repeated, tag = "20")]
+    pub locations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The disk space that each of the volumes, or the dump, used. Holes do not count, and hard links count once. For
+    /// the backups of version 0.7 and earlier, each is `size_bytes`.
+    #[prost(uint64, repeated, tag = "14")]
+    pub disk_bytes: ::prost::alloc::vec::Vec<u64>,
+    /// Number of saved entries other than directories.
+    #[prost(uint64, tag = "15")]
+    pub file_count: u64,
+    /// Set for a restore point that is no backup: the volumes and host paths on `node` that have its data. Its ID has 16
+    /// digits.
+    #[prost(string, repeated, tag = "40")]
+    pub node_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why a restore takes this point only by its ID, such as "replaced by a restore". Empty if nothing speaks against it.
+    #[prost(string, tag = "41")]
+    pub obstacle: ::prost::alloc::string::String,
+    /// Unset for the backups of version 0.7 and earlier.
+    #[prost(message, optional, tag = "50")]
+    pub point: ::core::option::Option<BackupPoint>,
 }
 /// A volume in a node's container engine.
 #[derive(Debug)]
@@ -7247,6 +7348,9 @@ pub struct NodeVolume {
     /// Its data has moved from this volume to a project's home, or from this path to another node.
     #[prost(bool, tag = "8")]
     pub left_behind: bool,
+    /// Set if it has the entire previous content of the volume with this name.
+    #[prost(string, tag = "20")]
+    pub moved_from: ::prost::alloc::string::String,
 }
 /// Streams volumes while they are in use, and then what has changed until their users have stopped.
 #[derive(Debug)]
@@ -7268,6 +7372,43 @@ pub struct ReceiveVolumes {
     /// Existing volumes are stale copies, whose content is moved aside. Otherwise they must be empty.
     #[prost(bool, tag = "2")]
     pub replaces: bool,
+}
+/// How far a backup has got. The agent reports each phase, and the leader responds when it may continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BackupPhase {
+    /// Not used.
+    Unspecified = 0,
+    /// The first copy is complete, and the writers can be frozen.
+    Staged = 1,
+    /// The writers are frozen. Without a response, they are thawed in time anyway.
+    Frozen = 2,
+    /// Later writes no longer affect the backup.
+    Captured = 3,
+}
+impl BackupPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BACKUP_PHASE_UNSPECIFIED",
+            Self::Staged => "BACKUP_PHASE_STAGED",
+            Self::Frozen => "BACKUP_PHASE_FROZEN",
+            Self::Captured => "BACKUP_PHASE_CAPTURED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BACKUP_PHASE_UNSPECIFIED" => Some(Self::Unspecified),
+            "BACKUP_PHASE_STAGED" => Some(Self::Staged),
+            "BACKUP_PHASE_FROZEN" => Some(Self::Frozen),
+            "BACKUP_PHASE_CAPTURED" => Some(Self::Captured),
+            _ => None,
+        }
+    }
 }
 /// A service as stored by the cluster.
 #[derive(Debug)]
@@ -7343,6 +7484,9 @@ pub struct Service {
     /// clients, or if the spec declines that.
     #[prost(string, tag = "88")]
     pub client_address_warning: ::prost::alloc::string::String,
+    /// Set if the service's stack is a sealed copy.
+    #[prost(message, optional, tag = "89")]
+    pub copy: ::core::option::Option<SealedCopy>,
 }
 /// The rollout of a spec change to a service's instances.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7661,6 +7805,9 @@ pub struct BackupPolicy {
     /// another node in the meantime.
     #[prost(bool, tag = "12")]
     pub unfenced: bool,
+    /// A command that runs in the container of a sealed copy once that has started, and fails if the data is wrong.
+    #[prost(string, repeated, tag = "40")]
+    pub check: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// How the data is kept consistent during the backup. If unset, its writers are paused briefly.
     #[prost(oneof = "backup_policy::Method", tags = "5, 6, 7, 8, 13")]
     pub method: ::core::option::Option<backup_policy::Method>,
@@ -8664,6 +8811,9 @@ pub struct ServiceNetworking {
     /// Also give instances an IPv6 address, on nodes that have IPv6. A change replaces them.
     #[prost(bool, tag = "5")]
     pub ipv6: bool,
+    /// The service cannot start without the internet, so sealed copies omit it.
+    #[prost(bool, tag = "40")]
+    pub needs_internet: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9250,6 +9400,31 @@ pub struct PlannedInstance {
     /// Why the instance would be pending or preempted. May be empty.
     #[prost(string, tag = "7")]
     pub reason: ::prost::alloc::string::String,
+}
+/// A stack that runs the services of another one with its data, and can affect nothing outside itself. The masters adapt
+/// each deployment to the seal, and reject any other change that would break it.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SealedCopy {
+    /// The stack that was copied.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// Why the copy exists: `clone`, `drill` or `rehearsal`.
+    #[prost(string, tag = "2")]
+    pub purpose: ::prost::alloc::string::String,
+    /// When the copy is removed; unset = it has no fixed end.
+    #[prost(message, optional, tag = "3")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The copy's volume for each path on the nodes that the source writes to.
+    #[prost(map = "string, string", tag = "4")]
+    pub paths: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The name of the source's home node, if the copy reads files there.
+    #[prost(string, tag = "5")]
+    pub node: ::prost::alloc::string::String,
 }
 /// What the traffic has shown about a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -15302,9 +15477,7 @@ pub struct StartVolumeTask {
     #[prost(string, tag = "1")]
     pub stream_id: ::prost::alloc::string::String,
 }
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ServeVolumeTaskRequest {
     /// Set only in the first message.
     #[prost(string, tag = "1")]
@@ -15330,10 +15503,11 @@ pub struct ServeVolumeTaskRequest {
     /// For ReceiveVolumes: everything but the last pass is on disk.
     #[prost(bool, tag = "8")]
     pub caught_up: bool,
+    /// For BackUpVolumes: the phase that it has reached.
+    #[prost(enumeration = "BackupPhase", tag = "20")]
+    pub phase: i32,
 }
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ServeVolumeTaskResponse {
     /// The task. Set only in the first message.
     #[prost(message, optional, tag = "1")]
@@ -15347,6 +15521,12 @@ pub struct ServeVolumeTaskResponse {
     /// For SendVolumes: the users of the volumes have stopped, so the last pass can start.
     #[prost(bool, tag = "4")]
     pub stopped: bool,
+    /// For BackUpVolumes: the phase after which it may continue.
+    #[prost(enumeration = "BackupPhase", tag = "20")]
+    pub phase: i32,
+    /// Set together with `phase`.
+    #[prost(message, optional, tag = "21")]
+    pub point: ::core::option::Option<BackupPoint>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -17326,6 +17506,86 @@ pub mod alert_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// What the restore drills of a stack have shown.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StackDrills {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The last drill that had an outcome. Unset if there has been none.
+    #[prost(message, optional, tag = "2")]
+    pub last: ::core::option::Option<Drill>,
+    /// When a later drill was canceled or could not start. That says nothing about the backups.
+    #[prost(message, optional, tag = "3")]
+    pub postponed_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why it was.
+    #[prost(string, tag = "4")]
+    pub postponed_reason: ::prost::alloc::string::String,
+}
+/// The result of restoring a stack's backups into a sealed copy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Drill {
+    /// When the outcome was known.
+    #[prost(message, optional, tag = "1")]
+    pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// What the drill has seen.
+    #[prost(enumeration = "DrillOutcome", tag = "2")]
+    pub outcome: i32,
+    /// From the start of the drill until the deployment of the copy had succeeded. Unset if it failed.
+    #[prost(message, optional, tag = "3")]
+    pub restore_time: ::core::option::Option<::prost_types::Duration>,
+    /// When the oldest of its backups was taken.
+    #[prost(message, optional, tag = "4")]
+    pub backup_created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Each service that the copy omitted, with the reason.
+    #[prost(string, repeated, tag = "5")]
+    pub not_tested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The step that failed, and why.
+    #[prost(string, tag = "6")]
+    pub problem: ::prost::alloc::string::String,
+    /// The last lines that the failing container or check wrote.
+    #[prost(string, repeated, tag = "7")]
+    pub log: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What a drill has seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DrillOutcome {
+    /// Not used.
+    Unspecified = 0,
+    /// The data was restored, the services started, and their checks passed.
+    Checked = 1,
+    /// The data was restored and the services started. None of them has a check.
+    Started = 2,
+    /// A step has failed.
+    Failed = 3,
+}
+impl DrillOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DRILL_OUTCOME_UNSPECIFIED",
+            Self::Checked => "DRILL_OUTCOME_CHECKED",
+            Self::Started => "DRILL_OUTCOME_STARTED",
+            Self::Failed => "DRILL_OUTCOME_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DRILL_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "DRILL_OUTCOME_CHECKED" => Some(Self::Checked),
+            "DRILL_OUTCOME_STARTED" => Some(Self::Started),
+            "DRILL_OUTCOME_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainAvailabilityRequest {
     /// The name of the stack.
@@ -17351,6 +17611,9 @@ pub struct ExplainAvailabilityResponse {
     /// Whether a provider leads visitors away from a lost node.
     #[prost(bool, tag = "3")]
     pub has_entry_point: bool,
+    /// How long a restore has taken. Unset if the stack has no data with a backup policy.
+    #[prost(message, optional, tag = "40")]
+    pub drills: ::core::option::Option<StackDrills>,
 }
 /// What would happen to a stack if one node were lost now, and no pool added a machine.
 #[derive(Debug)]
@@ -17592,6 +17855,10 @@ pub struct FinishRecoveryRequest {
     /// Finish even if some findings have the action RECOVERY_ACTION_REOPEN.
     #[prost(bool, tag = "2")]
     pub reopen: bool,
+    /// Confirms that the original of a rebuilt cluster is gone, so that volume backups continue in its location. It also
+    /// takes effect after the recovery.
+    #[prost(bool, tag = "3")]
+    pub resume_backups: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -21910,13 +22177,1192 @@ pub mod network_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StopStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web. Default: all.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time from the stop signal to SIGKILL, up to 24 hours. With 0, no service waits for its dependents. Default: the
+    /// stop_grace of each container.
+    #[prost(message, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StopStackResponse {
+    /// The selected services.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateContainersRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web. Default: all.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateContainersResponse {
+    /// The selected services.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+/// How services start.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StartOptions {
+    /// Also runs the jobs and one-shot services again that have completed or failed.
+    #[prost(bool, tag = "1")]
+    pub rerun: bool,
+    /// New versions of a project's files: the reference of each pushed version, by the source of the mount.
+    /// For the snapshot of a path at the project's home, the key is HomePath.path.
+    #[prost(map = "string, string", tag = "2")]
+    pub files: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Names of services whose restart condition changes from none to on-failure, as after up --exit-code-from.
+    #[prost(string, repeated, tag = "3")]
+    pub restart_on_failure: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StartStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web. Their dependencies start too. Default: all.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Applies to the services that are not running.
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<StartOptions>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StartStackResponse {
+    /// The services that were started.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestartStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web. Default: all.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Applies to all selected services.
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<StartOptions>,
+    /// Time from the stop signal to SIGKILL, up to 24 hours. Default: the stop_grace of each container.
+    #[prost(message, optional, tag = "4")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestartStackResponse {
+    /// The services that were restarted or started.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RemoveStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web; those that do not exist are skipped. Default: all, and then the configs
+    /// and secrets that deployments have created.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time from the stop signal to SIGKILL, up to 24 hours. With 0, no service waits for its dependents. Default: the
+    /// stop_grace of each container.
+    #[prost(message, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Removes only the services that are stopped or have exited.
+    #[prost(bool, tag = "4")]
+    pub only_stopped: bool,
+    /// Names of volumes to delete from all nodes once the services are gone. Requires the role operator. A volume is kept
+    /// if another service uses it or its node is unreachable.
+    #[prost(string, repeated, tag = "5")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of images that the next deployment must build or resolve again.
+    #[prost(string, repeated, tag = "6")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "7")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "8")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RemoveStackResponse {
+    /// The selected services that are being removed.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetStackProgressRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Delays the response until the stack has settled, by at most this long, up to an hour.
+    #[prost(message, optional, tag = "2")]
+    pub wait: ::core::option::Option<::prost_types::Duration>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetStackProgressResponse {
+    /// No service is starting or stopping, and no removal is in progress. Check failures too.
+    #[prost(bool, tag = "1")]
+    pub settled: bool,
+    /// What the masters are waiting for.
+    #[prost(string, repeated, tag = "2")]
+    pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The services that need a user, each with the cause.
+    #[prost(string, repeated, tag = "3")]
+    pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The latest removal. It is reported for an hour, or until the next deployment.
+    #[prost(message, optional, tag = "4")]
+    pub removal: ::core::option::Option<StackRemoval>,
+}
+/// What a removal has done besides removing services.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StackRemoval {
+    /// The services are gone, and the lists are complete.
+    #[prost(bool, tag = "1")]
+    pub finished: bool,
+    /// One line for each config, secret, image and volume that was deleted.
+    #[prost(string, repeated, tag = "2")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One line for each config, secret and image that is still in use.
+    #[prost(string, repeated, tag = "3")]
+    pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why requested volumes may remain. Repeat the removal to try again.
+    #[prost(string, repeated, tag = "4")]
+    pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// One change to a whole stack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Deployment {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Counts the deployments of the stack, from 1.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// When it was committed.
+    #[prost(message, optional, tag = "3")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Who deployed it: a user, or `masters` for an automatic rollback. Empty for the entry that records the services from
+    /// before the stack's first deployment.
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    /// The author's description.
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+    /// What the masters have decided.
+    #[prost(enumeration = "DeploymentOutcome", tag = "6")]
+    pub outcome: i32,
+    /// Why it failed or was superseded.
+    #[prost(string, tag = "7")]
+    pub reason: ::prost::alloc::string::String,
+    /// When the outcome was decided. Unset while it is in progress.
+    #[prost(message, optional, tag = "8")]
+    pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// For a rollback, the deployment that it returns to.
+    #[prost(uint64, tag = "9")]
+    pub restores: u64,
+    /// The rollback that has undone it, or 0.
+    #[prost(uint64, tag = "10")]
+    pub rolled_back_by: u64,
+    /// Whether the masters roll it back if it fails.
+    #[prost(bool, tag = "11")]
+    pub rollback_on_failure: bool,
+    /// Its services, followed by those that it pruned.
+    #[prost(message, repeated, tag = "12")]
+    pub services: ::prost::alloc::vec::Vec<DeployedService>,
+    /// The configs and secrets that it changed.
+    #[prost(message, repeated, tag = "13")]
+    pub files: ::prost::alloc::vec::Vec<DeployedFile>,
+    /// The first ten services that made it fail.
+    #[prost(message, repeated, tag = "14")]
+    pub failures: ::prost::alloc::vec::Vec<DeploymentFailure>,
+    /// For a rollback, what it cannot undo and which access rules it removes.
+    #[prost(string, repeated, tag = "15")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// It is in progress, and gets no further until a user acts. The services' reasons say how.
+    #[prost(bool, tag = "16")]
+    pub needs_user: bool,
+    /// A Compose file that deploys the same services, and refers to secrets and most configs as external. Only set with
+    /// include_definition, and only if the deployment came with one. Omitted services are taken from earlier files.
+    /// Reads as `<redacted>` unless the caller may modify the stack.
+    #[prost(string, tag = "17")]
+    pub compose_file: ::prost::alloc::string::String,
+    /// How the stack's files are read.
+    #[prost(enumeration = "ComposeDialect", tag = "40")]
+    pub dialect: i32,
+    /// The Git commit of its files, followed by -dirty if they had uncommitted changes. Empty if it is unknown.
+    #[prost(string, tag = "50")]
+    pub commit: ::prost::alloc::string::String,
+}
+/// A service in a deployment.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeployedService {
+    /// The name of the service.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// What the deployment did to it.
+    #[prost(enumeration = "DeployedChange", tag = "2")]
+    pub change: i32,
+    /// The image as it was deployed. Empty for a pruned service.
+    #[prost(string, tag = "3")]
+    pub image: ::prost::alloc::string::String,
+    /// The image as the user named it, if it was resolved to a digest or pushed.
+    #[prost(string, tag = "4")]
+    pub image_name: ::prost::alloc::string::String,
+    /// The generation that the deployment left it with.
+    #[prost(uint64, tag = "5")]
+    pub generation: u64,
+    /// Its current progress. Only GetDeployment sets it. Besides the reasons of a service, it can have Monitoring,
+    /// InstancesStopping, InstancesFailed, HandingOver, TakingOver and Superseded.
+    #[prost(message, optional, tag = "6")]
+    pub readiness: ::core::option::Option<Readiness>,
+    /// Problems of the nodes that run its instances, such as a published port that another process uses. Only
+    /// GetDeployment sets them.
+    #[prost(string, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The deployed spec. Only set with include_definition.
+    #[prost(message, optional, tag = "8")]
+    pub spec: ::core::option::Option<ServiceSpec>,
+    /// Whether the service now differs from this deployment. Restarts and autoscaling do not count. Only set with
+    /// include_definition.
+    #[prost(bool, tag = "9")]
+    pub has_drifted: bool,
+    /// If it has drifted, its current spec. Unset if it no longer exists.
+    #[prost(message, optional, tag = "10")]
+    pub current_spec: ::core::option::Option<ServiceSpec>,
+}
+/// A config or secret that a deployment changed.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeployedFile {
+    /// The name of the config or secret.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether it is a secret.
+    #[prost(bool, tag = "2")]
+    pub is_secret: bool,
+    /// The new version: 1 if it was created, and 0 if it was removed.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+}
+/// Why a service made its deployment fail.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeploymentFailure {
+    /// The name of the service.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// A stable, machine-readable cause: a reason of Readiness, or InstancesFailed.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// A human-readable cause.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    /// The instance that failed, such as web.1. May be empty.
+    #[prost(string, tag = "4")]
+    pub instance: ::prost::alloc::string::String,
+    /// The last lines that it wrote.
+    #[prost(string, repeated, tag = "5")]
+    pub log: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeployStackRequest {
+    /// The name of the stack. Required, unless the files in `compose` have one.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Compose files for the master to read, instead of services, configs, secrets and compose_file. Errors then
+    /// have a position in a file as their field.
+    #[prost(message, optional, tag = "2")]
+    pub compose: ::core::option::Option<ReadComposeRequest>,
+    /// The services. Each gets the label skein.stack, and brings the networks that it defines.
+    #[prost(message, repeated, tag = "3")]
+    pub services: ::prost::alloc::vec::Vec<ServiceSpec>,
+    /// The configs. One that exists must have the same content.
+    #[prost(message, repeated, tag = "4")]
+    pub configs: ::prost::alloc::vec::Vec<ConfigSpec>,
+    /// The secrets, each with its name, labels and content. Changed content creates a new version.
+    #[prost(message, repeated, tag = "5")]
+    pub secrets: ::prost::alloc::vec::Vec<ConfigSpec>,
+    /// Removes the services of the stack that are not listed. The configs and secrets that its deployments created are
+    /// removed in any case, once they are neither listed, used, nor needed for a rollback.
+    #[prost(bool, tag = "6")]
+    pub prune: bool,
+    /// Names of services, configs and secrets that are not listed, but must not be removed.
+    #[prost(string, repeated, tag = "7")]
+    pub keep: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of listed services that are deployed as stopped. The other listed services start.
+    #[prost(string, repeated, tag = "30")]
+    pub stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time from the stop signal to SIGKILL for the containers that are replaced or pruned. Default: their stop_grace.
+    #[prost(message, optional, tag = "31")]
+    pub stop_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// A Compose file for GetDeployment to return.
+    #[prost(string, tag = "8")]
+    pub compose_file: ::prost::alloc::string::String,
+    /// A description for the history, of up to 1,024 bytes.
+    #[prost(string, tag = "9")]
+    pub message: ::prost::alloc::string::String,
+    /// If the deployment fails, the masters roll the stack back to the last one that succeeded.
+    #[prost(bool, tag = "10")]
+    pub rollback_on_failure: bool,
+    /// How long the instances of new services must stay ready. Default: the monitor of each service's update policy.
+    #[prost(message, optional, tag = "11")]
+    pub monitor: ::core::option::Option<::prost_types::Duration>,
+    /// If set, the call fails with FAILED_PRECONDITION if the services have changed since a response had this etag.
+    #[prost(string, tag = "12")]
+    pub plan_etag: ::prost::alloc::string::String,
+    /// Return the resulting services.
+    #[prost(bool, tag = "13")]
+    pub include_services: bool,
+    /// With validate_only, also predict the effect on instances, as PlanServices does.
+    #[prost(bool, tag = "14")]
+    pub predict_instances: bool,
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the same deployment; see api.proto.
+    #[prost(string, tag = "15")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "16")]
+    pub validate_only: bool,
+    /// Confirms that services may start without data that they have or might have. Otherwise, the
+    /// call fails with FAILED_PRECONDITION and the type STORAGE_CHANGED.
+    #[prost(bool, tag = "17")]
+    pub accept_storage_change: bool,
+    /// The volumes that must exist on a node before a service starts with them.
+    #[prost(string, repeated, tag = "18")]
+    pub external_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The sources of mounts that are single files at the project's home. Removing such a mount causes only a warning.
+    #[prost(string, repeated, tag = "40")]
+    pub single_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What else happens to the listed services that exist.
+    #[prost(message, optional, tag = "41")]
+    pub renewal: ::core::option::Option<RenewalOptions>,
+    /// For Deployment.commit: up to 128 letters, digits and hyphens. It is not recorded until all masters have version 0.8.
+    #[prost(string, tag = "50")]
+    pub commit: ::prost::alloc::string::String,
+}
+/// The steps that `skein compose up` adds to a deployment. They are committed with it, or not at all.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RenewalOptions {
+    /// Removes a service whose mode changes, and creates it again. It keeps its named volumes; its anonymous ones are
+    /// deleted later, as after any removal. The call fails with FAILED_PRECONDITION and the type IMMUTABLE if the service is
+    /// running, IN_USE if one of its runs is, and BUSY during a recovery or if a container is starting, stopping or
+    /// unreachable.
+    #[prost(bool, tag = "1")]
+    pub change_modes: bool,
+    /// Starts the services and jobs that have exited again, even if their specs are unchanged, or they were still running
+    /// when plan_etag was computed. Set request_id, or a retry can run a job again. Ignored during a recovery.
+    #[prost(bool, tag = "2")]
+    pub rerun_exited: bool,
+    /// Restarts a running service if the deployment replaces or restarts one of its running restart_dependencies.
+    #[prost(bool, tag = "3")]
+    pub restart_dependents: bool,
+    /// For restart_dependents. The master adds the dependencies that have `restart: true` in uploaded files.
+    #[prost(message, repeated, tag = "4")]
+    pub restart_dependencies: ::prost::alloc::vec::Vec<RestartDependency>,
+}
+/// A dependency with which a service restarts. It has no effect unless the deployment lists both services.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestartDependency {
+    /// The name of the dependent service.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// The name of the service that it depends on.
+    #[prost(string, tag = "2")]
+    pub dependency: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeployStackResponse {
+    /// The new deployment or, with validate_only, the one that would result.
+    #[prost(message, optional, tag = "1")]
+    pub deployment: ::core::option::Option<Deployment>,
+    /// With include_services, the resulting state of the listed and the pruned services.
+    #[prost(message, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+    /// Settings that are ignored or cannot work on this cluster. Each starts with a field, such as
+    /// services\[0\].container.image, or with a position in a file, followed by a colon and a space.
+    #[prost(string, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// With validate_only, an etag that covers the current specs of the listed and the pruned services.
+    #[prost(string, tag = "4")]
+    pub plan_etag: ::prost::alloc::string::String,
+    /// With predict_instances, the slots that would change.
+    #[prost(message, repeated, tag = "5")]
+    pub instances: ::prost::alloc::vec::Vec<PlannedInstance>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RollBackStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The number of a deployment that has succeeded. Default: the last one or, if that is the current one, the last one
+    /// with other specs.
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    /// A description for the history, of up to 1,024 bytes.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the same deployment; see api.proto.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+    /// Confirms that services may start without data that they have or might have. Otherwise, the
+    /// call fails with FAILED_PRECONDITION and the type STORAGE_CHANGED.
+    #[prost(bool, tag = "6")]
+    pub accept_storage_change: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RollBackStackResponse {
+    /// The new deployment or, with validate_only, the one that would result.
+    #[prost(message, optional, tag = "1")]
+    pub deployment: ::core::option::Option<Deployment>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetDeploymentRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The number of the deployment. Default: the latest.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// Delays the response until the deployment has an outcome or needs a user, by at most this long, up to an hour.
+    #[prost(message, optional, tag = "3")]
+    pub wait: ::core::option::Option<::prost_types::Duration>,
+    /// Also return the specs, the Compose file, and how the stack has drifted from them.
+    #[prost(bool, tag = "4")]
+    pub include_definition: bool,
+    /// The consistency level of the read.
+    #[prost(enumeration = "Consistency", tag = "5")]
+    pub consistency: i32,
+    /// Also end the wait once the readiness of each service is healthy or has a startup_period.
+    #[prost(bool, tag = "6")]
+    pub until_ready: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetDeploymentResponse {
+    /// The requested deployment.
+    #[prost(message, optional, tag = "1")]
+    pub deployment: ::core::option::Option<Deployment>,
+    /// With include_definition, the services that the stack has now and the deployment does not record.
+    #[prost(message, repeated, tag = "2")]
+    pub added_services: ::prost::alloc::vec::Vec<ServiceSpec>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListDeploymentsRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The consistency level of the read.
+    #[prost(enumeration = "Consistency", tag = "2")]
+    pub consistency: i32,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListDeploymentsResponse {
+    /// Empty if the stack has not been deployed with DeployStack.
+    #[prost(message, repeated, tag = "1")]
+    pub deployments: ::prost::alloc::vec::Vec<Deployment>,
+    /// The deployment to which RollBackStack returns by default, or 0.
+    #[prost(uint64, tag = "2")]
+    pub rollback_target: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListStacksRequest {
+    /// Default: linearizable.
+    #[prost(enumeration = "Consistency", tag = "1")]
+    pub consistency: i32,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListStacksResponse {
+    /// Sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub stacks: ::prost::alloc::vec::Vec<StackSummary>,
+}
+/// The totals of a stack's services, without the runs of scheduled jobs.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StackSummary {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Number of services.
+    #[prost(uint32, tag = "2")]
+    pub services: u32,
+    /// Number of instances that are ready or have completed. A job's instances count only once they have completed.
+    #[prost(uint32, tag = "3")]
+    pub ready: u32,
+    /// Number of desired instances.
+    #[prost(uint32, tag = "4")]
+    pub desired: u32,
+    /// Set if the stack is a sealed copy.
+    #[prost(message, optional, tag = "5")]
+    pub copy: ::core::option::Option<SealedCopy>,
+}
+/// The outcome of a deployment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DeploymentOutcome {
+    Unspecified = 0,
+    /// At least one service has not finished.
+    InProgress = 1,
+    /// All services run as specified and have stayed ready, and pruned services are gone.
+    Succeeded = 2,
+    /// A service has failed. The latest deployment of a stack still succeeds if its services recover.
+    Failed = 3,
+    /// Another deployment or a user changed one of its services before it had finished.
+    Superseded = 4,
+    /// A rollback has undone it. It had succeeded if reason is empty.
+    RolledBack = 5,
+}
+impl DeploymentOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DEPLOYMENT_OUTCOME_UNSPECIFIED",
+            Self::InProgress => "DEPLOYMENT_OUTCOME_IN_PROGRESS",
+            Self::Succeeded => "DEPLOYMENT_OUTCOME_SUCCEEDED",
+            Self::Failed => "DEPLOYMENT_OUTCOME_FAILED",
+            Self::Superseded => "DEPLOYMENT_OUTCOME_SUPERSEDED",
+            Self::RolledBack => "DEPLOYMENT_OUTCOME_ROLLED_BACK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DEPLOYMENT_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "DEPLOYMENT_OUTCOME_IN_PROGRESS" => Some(Self::InProgress),
+            "DEPLOYMENT_OUTCOME_SUCCEEDED" => Some(Self::Succeeded),
+            "DEPLOYMENT_OUTCOME_FAILED" => Some(Self::Failed),
+            "DEPLOYMENT_OUTCOME_SUPERSEDED" => Some(Self::Superseded),
+            "DEPLOYMENT_OUTCOME_ROLLED_BACK" => Some(Self::RolledBack),
+            _ => None,
+        }
+    }
+}
+/// What a deployment did to a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DeployedChange {
+    Unspecified = 0,
+    /// The service did not exist.
+    Created = 1,
+    /// It had another spec, or its failed pre_start step is retried.
+    Updated = 2,
+    /// It already had this spec.
+    Unchanged = 3,
+    /// It was pruned.
+    Removed = 4,
+    /// It belongs to the stack, but the deployment did not list it.
+    Omitted = 5,
+}
+impl DeployedChange {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DEPLOYED_CHANGE_UNSPECIFIED",
+            Self::Created => "DEPLOYED_CHANGE_CREATED",
+            Self::Updated => "DEPLOYED_CHANGE_UPDATED",
+            Self::Unchanged => "DEPLOYED_CHANGE_UNCHANGED",
+            Self::Removed => "DEPLOYED_CHANGE_REMOVED",
+            Self::Omitted => "DEPLOYED_CHANGE_OMITTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DEPLOYED_CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "DEPLOYED_CHANGE_CREATED" => Some(Self::Created),
+            "DEPLOYED_CHANGE_UPDATED" => Some(Self::Updated),
+            "DEPLOYED_CHANGE_UNCHANGED" => Some(Self::Unchanged),
+            "DEPLOYED_CHANGE_REMOVED" => Some(Self::Removed),
+            "DEPLOYED_CHANGE_OMITTED" => Some(Self::Omitted),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod stack_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Deploys stacks as a whole, and keeps their histories.
+    #[derive(Debug, Clone)]
+    pub struct StackServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> StackServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StackServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            StackServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Validates and authorizes the final state of a stack, and commits all of it or nothing. Returns once it is
+        /// committed; use GetDeployment to wait for the outcome.
+        pub async fn deploy_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeployStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeployStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/DeployStack", request.into_request()).await
+        }
+        /// Starts a deployment that returns all services to an earlier one, restores those that were pruned, and removes those
+        /// that were added. Volumes are kept. Jobs and pre_start steps do not run again.
+        pub async fn roll_back_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RollBackStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RollBackStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RollBackStack", request.into_request()).await
+        }
+        /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
+        /// RemoveStack, it returns once it is committed; use GetStackProgress to wait.
+        pub async fn stop_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StopStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StopStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StopStack", request.into_request()).await
+        }
+        /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
+        /// before the start. Each gets a new instance, which stops once its container exists.
+        pub async fn create_containers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateContainersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateContainersResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/CreateContainers", request.into_request()).await
+        }
+        /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
+        /// deployment. Fails with NOT_FOUND if the stack has no services.
+        pub async fn start_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StartStack", request.into_request()).await
+        }
+        /// Restarts services with rolling updates, each after its dependencies, and starts stopped ones.
+        pub async fn restart_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestartStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestartStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RestartStack", request.into_request()).await
+        }
+        /// Stops services as StopStack does, and removes them. The history is deleted with the last one. Idempotent.
+        pub async fn remove_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RemoveStack", request.into_request()).await
+        }
+        /// Lists the stacks and Compose projects that have services.
+        pub async fn list_stacks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListStacksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStacksResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ListStacks", request.into_request()).await
+        }
+        /// Reports which services of a stack are still starting or stopping, and the result of its removal.
+        pub async fn get_stack_progress(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStackProgressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackProgressResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetStackProgress", request.into_request()).await
+        }
+        /// Predicts what the loss of each node would do to a stack, and changes nothing.
+        pub async fn explain_availability(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExplainAvailabilityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainAvailabilityResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ExplainAvailability", request.into_request()).await
+        }
+        /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
+        pub async fn get_deployment(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetDeploymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeploymentResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetDeployment", request.into_request()).await
+        }
+        /// Lists the history of a stack, latest first. Each entry lists only the services that it changed.
+        pub async fn list_deployments(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListDeploymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListDeploymentsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ListDeployments", request.into_request()).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod stack_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with StackServiceServer.
+    #[async_trait]
+    pub trait StackService: std::marker::Send + std::marker::Sync + 'static {
+        /// Validates and authorizes the final state of a stack, and commits all of it or nothing. Returns once it is
+        /// committed; use GetDeployment to wait for the outcome.
+        async fn deploy_stack(
+            &self,
+            request: tonic::Request<super::DeployStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeployStackResponse>,
+            tonic::Status,
+        >;
+        /// Starts a deployment that returns all services to an earlier one, restores those that were pruned, and removes those
+        /// that were added. Volumes are kept. Jobs and pre_start steps do not run again.
+        async fn roll_back_stack(
+            &self,
+            request: tonic::Request<super::RollBackStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RollBackStackResponse>,
+            tonic::Status,
+        >;
+        /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
+        /// RemoveStack, it returns once it is committed; use GetStackProgress to wait.
+        async fn stop_stack(
+            &self,
+            request: tonic::Request<super::StopStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StopStackResponse>,
+            tonic::Status,
+        >;
+        /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
+        /// before the start. Each gets a new instance, which stops once its container exists.
+        async fn create_containers(
+            &self,
+            request: tonic::Request<super::CreateContainersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateContainersResponse>,
+            tonic::Status,
+        >;
+        /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
+        /// deployment. Fails with NOT_FOUND if the stack has no services.
+        async fn start_stack(
+            &self,
+            request: tonic::Request<super::StartStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartStackResponse>,
+            tonic::Status,
+        >;
+        /// Restarts services with rolling updates, each after its dependencies, and starts stopped ones.
+        async fn restart_stack(
+            &self,
+            request: tonic::Request<super::RestartStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestartStackResponse>,
+            tonic::Status,
+        >;
+        /// Stops services as StopStack does, and removes them. The history is deleted with the last one. Idempotent.
+        async fn remove_stack(
+            &self,
+            request: tonic::Request<super::RemoveStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveStackResponse>,
+            tonic::Status,
+        >;
+        /// Lists the stacks and Compose projects that have services.
+        async fn list_stacks(
+            &self,
+            request: tonic::Request<super::ListStacksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStacksResponse>,
+            tonic::Status,
+        >;
+        /// Reports which services of a stack are still starting or stopping, and the result of its removal.
+        async fn get_stack_progress(
+            &self,
+            request: tonic::Request<super::GetStackProgressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackProgressResponse>,
+            tonic::Status,
+        >;
+        /// Predicts what the loss of each node would do to a stack, and changes nothing.
+        async fn explain_availability(
+            &self,
+            request: tonic::Request<super::ExplainAvailabilityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainAvailabilityResponse>,
+            tonic::Status,
+        >;
+        /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
+        async fn get_deployment(
+            &self,
+            request: tonic::Request<super::GetDeploymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeploymentResponse>,
+            tonic::Status,
+        >;
+        /// Lists the history of a stack, latest first. Each entry lists only the services that it changed.
+        async fn list_deployments(
+            &self,
+            request: tonic::Request<super::ListDeploymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListDeploymentsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Deploys stacks as a whole, and keeps their histories.
+    #[derive(Debug)]
+    pub struct StackServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> StackServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for StackServiceServer<T>
+    where
+        T: StackService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
+            match req.uri().path() {
+                "/skein.v1.StackService/DeployStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::deploy_stack(it, req)))
+                }
+                "/skein.v1.StackService/RollBackStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::roll_back_stack(it, req)))
+                }
+                "/skein.v1.StackService/StopStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::stop_stack(it, req)))
+                }
+                "/skein.v1.StackService/CreateContainers" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_containers(it, req)))
+                }
+                "/skein.v1.StackService/StartStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::start_stack(it, req)))
+                }
+                "/skein.v1.StackService/RestartStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restart_stack(it, req)))
+                }
+                "/skein.v1.StackService/RemoveStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_stack(it, req)))
+                }
+                "/skein.v1.StackService/ListStacks" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_stacks(it, req)))
+                }
+                "/skein.v1.StackService/GetStackProgress" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_stack_progress(it, req)))
+                }
+                "/skein.v1.StackService/ExplainAvailability" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::explain_availability(it, req)))
+                }
+                "/skein.v1.StackService/GetDeployment" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_deployment(it, req)))
+                }
+                "/skein.v1.StackService/ListDeployments" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_deployments(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for StackServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "skein.v1.StackService";
+    impl<T> tonic::server::NamedService for StackServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A request with several steps.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
     /// Unique in the cluster. Empty in a preview.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// restore-node, move-data, drain-node or retire-node.
+    /// back-up-stack, restore-stack, restore-node, move-data, drain-node or retire-node.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Name of the node, or of the stack or service that moves.
@@ -21940,6 +23386,12 @@ pub struct Operation {
     /// The deployer to whose stacks the operation is limited. Empty if an operator has started it.
     #[prost(string, tag = "9")]
     pub deployer: ::prost::alloc::string::String,
+    /// For the kinds clone-stack, drill and rehearsal: the name of the copy. The target is its source.
+    #[prost(string, tag = "40")]
+    pub copy: ::prost::alloc::string::String,
+    /// Each service that the copy omits, with the reason.
+    #[prost(string, repeated, tag = "41")]
+    pub not_tested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// One step of an operation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -21962,6 +23414,9 @@ pub struct OperationStep {
     /// When that backup was taken. Later writes are lost.
     #[prost(message, optional, tag = "6")]
     pub backup_created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Set if the step restores the original that a move has left on this node, instead of a backup.
+    #[prost(string, tag = "50")]
+    pub original_on: ::prost::alloc::string::String,
     /// Name of the node that receives the data. Until the step starts, it is empty or a prediction.
     #[prost(string, tag = "7")]
     pub node: ::prost::alloc::string::String,
@@ -21980,6 +23435,9 @@ pub struct OperationStep {
     /// What the step is doing or waiting for, for display. Empty unless the step is running.
     #[prost(string, tag = "21")]
     pub activity: ::prost::alloc::string::String,
+    /// For a failed step of a copy, the last lines that the failing container or check wrote.
+    #[prost(string, repeated, tag = "40")]
+    pub log: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -22003,6 +23461,9 @@ pub struct RestoreNodeRequest {
     /// Return a preview with the steps and their backups, and change nothing. It does not check where the replicas fit.
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
+    /// For a node that is up and lacks no data, return an empty operation instead of failing.
+    #[prost(bool, tag = "7")]
+    pub if_needed: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -22115,6 +23576,140 @@ pub struct RetireNodeResponse {
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
+pub struct BackUpStackRequest {
+    /// Name of the stack. Required.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The services whose image is about to change. If set, this is the backup that the masters take before a release:
+    /// it is limited to scheduled backups, and gives up on the data that it cannot read in time.
+    #[prost(string, repeated, tag = "2")]
+    pub released_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Idempotency key. A retry returns the same operation for as long as that is listed.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Return a preview, and change nothing.
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BackUpStackResponse {
+    /// The operation, or its preview.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListStackBackupsRequest {
+    /// Name of the stack. Required.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListStackBackupsResponse {
+    /// Latest first.
+    #[prost(message, repeated, tag = "1")]
+    pub backups: ::prost::alloc::vec::Vec<StackBackup>,
+    /// One message for each location that could not be read.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The backups of a stack's replicas that were taken together.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StackBackup {
+    /// What they have in common. They are simultaneous only if none is missing.
+    #[prost(message, optional, tag = "1")]
+    pub point: ::core::option::Option<BackupPoint>,
+    /// When the last of them started. RestoreStackRequest.at selects them with this time.
+    #[prost(message, optional, tag = "2")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// One for each replica.
+    #[prost(message, repeated, tag = "3")]
+    pub backups: ::prost::alloc::vec::Vec<VolumeBackup>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestoreStackRequest {
+    /// Name of the stack that receives the data. It must be deployed, but may be stopped. Required.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Name of the stack whose backups are restored. Default: `stack`.
+    #[prost(string, tag = "2")]
+    pub from_stack: ::prost::alloc::string::String,
+    /// Restore the latest backups as of this time. Default: the latest backups.
+    #[prost(message, optional, tag = "3")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Idempotency key. A retry returns the same operation for as long as that is listed.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Return a preview with the steps and their backups, and change nothing.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestoreStackResponse {
+    /// The operation, or its preview.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+    /// Which data is not restored, is not simultaneous, or has a later backup.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CloneStackRequest {
+    /// Name of the source. Required.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Name of a clone, for which it is required. Other copies are STACK-drill or STACK-rehearsal, with a number if taken.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Restore the latest backups as of this time. Default: a new backup, or for a drill the latest ones.
+    #[prost(message, optional, tag = "3")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Remove the copy this long after the request. Default: never for a clone, and otherwise one day.
+    #[prost(message, optional, tag = "4")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Run a drill: data without a backup is a failure, and the result is recorded for the source.
+    #[prost(bool, tag = "5")]
+    pub drill: bool,
+    /// Rehearse this deployment of the source on the copy. It needs specs instead of `compose`, and excludes `drill`.
+    #[prost(message, optional, tag = "6")]
+    pub release: ::core::option::Option<DeployStackRequest>,
+    /// Keep the copy if a step fails.
+    #[prost(bool, tag = "7")]
+    pub keep_failed: bool,
+    /// Idempotency key. A retry returns the same operation for as long as that is listed.
+    #[prost(string, tag = "8")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Return a preview, and change nothing.
+    #[prost(bool, tag = "9")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CloneStackResponse {
+    /// The operation, or its preview.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+    /// The data that the copy lacks, because no backup has it. A drill fails instead.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetOperationRequest {
     /// ID, or unique ID prefix, of the operation. Required.
     #[prost(string, tag = "1")]
@@ -22178,6 +23773,18 @@ pub enum OperationStepKind {
     RemoveNode = 7,
     /// It removes a master.
     RemoveMaster = 8,
+    /// It backs up a replica.
+    BackUp = 20,
+    /// It stops services, and waits for their containers.
+    Stop = 21,
+    /// It starts services.
+    Start = 22,
+    /// It deploys a copy, and waits for the outcome of that deployment.
+    DeployCopy = 40,
+    /// It runs the check of a service in a copy.
+    CheckCopy = 41,
+    /// It records the result, and removes a copy that is no longer wanted. It also runs after a failure or cancellation.
+    FinishCopy = 42,
 }
 impl OperationStepKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -22195,6 +23802,12 @@ impl OperationStepKind {
             Self::AwaitReplicas => "OPERATION_STEP_KIND_AWAIT_REPLICAS",
             Self::RemoveNode => "OPERATION_STEP_KIND_REMOVE_NODE",
             Self::RemoveMaster => "OPERATION_STEP_KIND_REMOVE_MASTER",
+            Self::BackUp => "OPERATION_STEP_KIND_BACK_UP",
+            Self::Stop => "OPERATION_STEP_KIND_STOP",
+            Self::Start => "OPERATION_STEP_KIND_START",
+            Self::DeployCopy => "OPERATION_STEP_KIND_DEPLOY_COPY",
+            Self::CheckCopy => "OPERATION_STEP_KIND_CHECK_COPY",
+            Self::FinishCopy => "OPERATION_STEP_KIND_FINISH_COPY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -22209,6 +23822,12 @@ impl OperationStepKind {
             "OPERATION_STEP_KIND_AWAIT_REPLICAS" => Some(Self::AwaitReplicas),
             "OPERATION_STEP_KIND_REMOVE_NODE" => Some(Self::RemoveNode),
             "OPERATION_STEP_KIND_REMOVE_MASTER" => Some(Self::RemoveMaster),
+            "OPERATION_STEP_KIND_BACK_UP" => Some(Self::BackUp),
+            "OPERATION_STEP_KIND_STOP" => Some(Self::Stop),
+            "OPERATION_STEP_KIND_START" => Some(Self::Start),
+            "OPERATION_STEP_KIND_DEPLOY_COPY" => Some(Self::DeployCopy),
+            "OPERATION_STEP_KIND_CHECK_COPY" => Some(Self::CheckCopy),
+            "OPERATION_STEP_KIND_FINISH_COPY" => Some(Self::FinishCopy),
             _ => None,
         }
     }
@@ -22397,6 +24016,52 @@ pub mod operation_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.OperationService/RetireNode", request.into_request()).await
         }
+        /// Backs up the data of a stack, except for services that have opted out. The services with the default method are
+        /// saved within one pause. While such an operation is running, any request for the stack returns it.
+        pub async fn back_up_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackUpStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackUpStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/BackUpStack", request.into_request()).await
+        }
+        /// Lists the restore points of a stack, which need not exist any more.
+        pub async fn list_stack_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListStackBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStackBackupsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/ListStackBackups", request.into_request()).await
+        }
+        /// Stops a stack, replaces its data with backups that belong together, and starts it again. The first restore that
+        /// fails cancels the others, and the stack then stays stopped if some of its data has changed. While the operation is
+        /// running, the same request returns it, and the stack cannot be deployed or started.
+        pub async fn restore_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/RestoreStack", request.into_request()).await
+        }
+        /// Restores a stack's backups into a sealed copy, starts it, and runs its checks. Without `at` or `drill`, it first takes
+        /// a backup. A copy that fails is removed with its volumes, and so is that of a drill or rehearsal. Fails with
+        /// FAILED_PRECONDITION, and changes nothing, if the seal cannot hold, the nodes lack the memory or disk space, or
+        /// another drill is running.
+        pub async fn clone_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CloneStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloneStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/CloneStack", request.into_request()).await
+        }
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
         pub async fn get_operation(
             &mut self,
@@ -22485,6 +24150,44 @@ pub mod operation_service_server {
             request: tonic::Request<super::RetireNodeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RetireNodeResponse>,
+            tonic::Status,
+        >;
+        /// Backs up the data of a stack, except for services that have opted out. The services with the default method are
+        /// saved within one pause. While such an operation is running, any request for the stack returns it.
+        async fn back_up_stack(
+            &self,
+            request: tonic::Request<super::BackUpStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackUpStackResponse>,
+            tonic::Status,
+        >;
+        /// Lists the restore points of a stack, which need not exist any more.
+        async fn list_stack_backups(
+            &self,
+            request: tonic::Request<super::ListStackBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStackBackupsResponse>,
+            tonic::Status,
+        >;
+        /// Stops a stack, replaces its data with backups that belong together, and starts it again. The first restore that
+        /// fails cancels the others, and the stack then stays stopped if some of its data has changed. While the operation is
+        /// running, the same request returns it, and the stack cannot be deployed or started.
+        async fn restore_stack(
+            &self,
+            request: tonic::Request<super::RestoreStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreStackResponse>,
+            tonic::Status,
+        >;
+        /// Restores a stack's backups into a sealed copy, starts it, and runs its checks. Without `at` or `drill`, it first takes
+        /// a backup. A copy that fails is removed with its volumes, and so is that of a drill or rehearsal. Fails with
+        /// FAILED_PRECONDITION, and changes nothing, if the seal cannot hold, the nodes lack the memory or disk space, or
+        /// another drill is running.
+        async fn clone_stack(
+            &self,
+            request: tonic::Request<super::CloneStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloneStackResponse>,
             tonic::Status,
         >;
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
@@ -22609,6 +24312,18 @@ pub mod operation_service_server {
                 }
                 "/skein.v1.OperationService/RetireNode" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::retire_node(it, req)))
+                }
+                "/skein.v1.OperationService/BackUpStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::back_up_stack(it, req)))
+                }
+                "/skein.v1.OperationService/ListStackBackups" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_stack_backups(it, req)))
+                }
+                "/skein.v1.OperationService/RestoreStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restore_stack(it, req)))
+                }
+                "/skein.v1.OperationService/CloneStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::clone_stack(it, req)))
                 }
                 "/skein.v1.OperationService/GetOperation" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_operation(it, req)))
@@ -24971,1176 +26686,6 @@ pub mod raft_service_server {
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct StopStackRequest {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Names of its services, such as shop_web. Default: all.
-    #[prost(string, repeated, tag = "2")]
-    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Time from the stop signal to SIGKILL, up to 24 hours. With 0, no service waits for its dependents. Default: the
-    /// stop_grace of each container.
-    #[prost(message, optional, tag = "3")]
-    pub timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
-    #[prost(string, tag = "4")]
-    pub request_id: ::prost::alloc::string::String,
-    /// Validate the request without applying it.
-    #[prost(bool, tag = "5")]
-    pub validate_only: bool,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct StopStackResponse {
-    /// The selected services.
-    #[prost(message, repeated, tag = "1")]
-    pub services: ::prost::alloc::vec::Vec<Service>,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct CreateContainersRequest {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Names of its services, such as shop_web. Default: all.
-    #[prost(string, repeated, tag = "2")]
-    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
-    #[prost(string, tag = "3")]
-    pub request_id: ::prost::alloc::string::String,
-    /// Validate the request without applying it.
-    #[prost(bool, tag = "4")]
-    pub validate_only: bool,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct CreateContainersResponse {
-    /// The selected services.
-    #[prost(message, repeated, tag = "1")]
-    pub services: ::prost::alloc::vec::Vec<Service>,
-}
-/// How services start.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct StartOptions {
-    /// Also runs the jobs and one-shot services again that have completed or failed.
-    #[prost(bool, tag = "1")]
-    pub rerun: bool,
-    /// New versions of a project's files: the reference of each pushed version, by the source of the mount.
-    /// For the snapshot of a path at the project's home, the key is HomePath.path.
-    #[prost(map = "string, string", tag = "2")]
-    pub files: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// Names of services whose restart condition changes from none to on-failure, as after up --exit-code-from.
-    #[prost(string, repeated, tag = "3")]
-    pub restart_on_failure: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct StartStackRequest {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Names of its services, such as shop_web. Their dependencies start too. Default: all.
-    #[prost(string, repeated, tag = "2")]
-    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Applies to the services that are not running.
-    #[prost(message, optional, tag = "3")]
-    pub options: ::core::option::Option<StartOptions>,
-    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
-    #[prost(string, tag = "4")]
-    pub request_id: ::prost::alloc::string::String,
-    /// Validate the request without applying it.
-    #[prost(bool, tag = "5")]
-    pub validate_only: bool,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct StartStackResponse {
-    /// The services that were started.
-    #[prost(message, repeated, tag = "1")]
-    pub services: ::prost::alloc::vec::Vec<Service>,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RestartStackRequest {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Names of its services, such as shop_web. Default: all.
-    #[prost(string, repeated, tag = "2")]
-    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Applies to all selected services.
-    #[prost(message, optional, tag = "3")]
-    pub options: ::core::option::Option<StartOptions>,
-    /// Time from the stop signal to SIGKILL, up to 24 hours. Default: the stop_grace of each container.
-    #[prost(message, optional, tag = "4")]
-    pub timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
-    #[prost(string, tag = "5")]
-    pub request_id: ::prost::alloc::string::String,
-    /// Validate the request without applying it.
-    #[prost(bool, tag = "6")]
-    pub validate_only: bool,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RestartStackResponse {
-    /// The services that were restarted or started.
-    #[prost(message, repeated, tag = "1")]
-    pub services: ::prost::alloc::vec::Vec<Service>,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RemoveStackRequest {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Names of its services, such as shop_web; those that do not exist are skipped. Default: all, and then the configs
-    /// and secrets that deployments have created.
-    #[prost(string, repeated, tag = "2")]
-    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Time from the stop signal to SIGKILL, up to 24 hours. With 0, no service waits for its dependents. Default: the
-    /// stop_grace of each container.
-    #[prost(message, optional, tag = "3")]
-    pub timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Removes only the services that are stopped or have exited.
-    #[prost(bool, tag = "4")]
-    pub only_stopped: bool,
-    /// Names of volumes to delete from all nodes once the services are gone. Requires the role operator. A volume is kept
-    /// if another service uses it or its node is unreachable.
-    #[prost(string, repeated, tag = "5")]
-    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Names of images that the next deployment must build or resolve again.
-    #[prost(string, repeated, tag = "6")]
-    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
-    #[prost(string, tag = "7")]
-    pub request_id: ::prost::alloc::string::String,
-    /// Validate the request without applying it.
-    #[prost(bool, tag = "8")]
-    pub validate_only: bool,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RemoveStackResponse {
-    /// The selected services that are being removed.
-    #[prost(message, repeated, tag = "1")]
-    pub services: ::prost::alloc::vec::Vec<Service>,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct GetStackProgressRequest {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Delays the response until the stack has settled, by at most this long, up to an hour.
-    #[prost(message, optional, tag = "2")]
-    pub wait: ::core::option::Option<::prost_types::Duration>,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct GetStackProgressResponse {
-    /// No service is starting or stopping, and no removal is in progress. Check failures too.
-    #[prost(bool, tag = "1")]
-    pub settled: bool,
-    /// What the masters are waiting for.
-    #[prost(string, repeated, tag = "2")]
-    pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The services that need a user, each with the cause.
-    #[prost(string, repeated, tag = "3")]
-    pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The latest removal. It is reported for an hour, or until the next deployment.
-    #[prost(message, optional, tag = "4")]
-    pub removal: ::core::option::Option<StackRemoval>,
-}
-/// What a removal has done besides removing services.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct StackRemoval {
-    /// The services are gone, and the lists are complete.
-    #[prost(bool, tag = "1")]
-    pub finished: bool,
-    /// One line for each config, secret, image and volume that was deleted.
-    #[prost(string, repeated, tag = "2")]
-    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// One line for each config, secret and image that is still in use.
-    #[prost(string, repeated, tag = "3")]
-    pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Why requested volumes may remain. Repeat the removal to try again.
-    #[prost(string, repeated, tag = "4")]
-    pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-/// One change to a whole stack.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Deployment {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Counts the deployments of the stack, from 1.
-    #[prost(uint64, tag = "2")]
-    pub number: u64,
-    /// When it was committed.
-    #[prost(message, optional, tag = "3")]
-    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Who deployed it: a user, or `masters` for an automatic rollback. Empty for the entry that records the services from
-    /// before the stack's first deployment.
-    #[prost(string, tag = "4")]
-    pub user: ::prost::alloc::string::String,
-    /// The author's description.
-    #[prost(string, tag = "5")]
-    pub message: ::prost::alloc::string::String,
-    /// What the masters have decided.
-    #[prost(enumeration = "DeploymentOutcome", tag = "6")]
-    pub outcome: i32,
-    /// Why it failed or was superseded.
-    #[prost(string, tag = "7")]
-    pub reason: ::prost::alloc::string::String,
-    /// When the outcome was decided. Unset while it is in progress.
-    #[prost(message, optional, tag = "8")]
-    pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// For a rollback, the deployment that it returns to.
-    #[prost(uint64, tag = "9")]
-    pub restores: u64,
-    /// The rollback that has undone it, or 0.
-    #[prost(uint64, tag = "10")]
-    pub rolled_back_by: u64,
-    /// Whether the masters roll it back if it fails.
-    #[prost(bool, tag = "11")]
-    pub rollback_on_failure: bool,
-    /// Its services, followed by those that it pruned.
-    #[prost(message, repeated, tag = "12")]
-    pub services: ::prost::alloc::vec::Vec<DeployedService>,
-    /// The configs and secrets that it changed.
-    #[prost(message, repeated, tag = "13")]
-    pub files: ::prost::alloc::vec::Vec<DeployedFile>,
-    /// The first ten services that made it fail.
-    #[prost(message, repeated, tag = "14")]
-    pub failures: ::prost::alloc::vec::Vec<DeploymentFailure>,
-    /// For a rollback, what it cannot undo and which access rules it removes.
-    #[prost(string, repeated, tag = "15")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// It is in progress, and gets no further until a user acts. The services' reasons say how.
-    #[prost(bool, tag = "16")]
-    pub needs_user: bool,
-    /// A Compose file that deploys the same services, and refers to secrets and most configs as external. Only set with
-    /// include_definition, and only if the deployment came with one. Omitted services are taken from earlier files.
-    /// Reads as `<redacted>` unless the caller may modify the stack.
-    #[prost(string, tag = "17")]
-    pub compose_file: ::prost::alloc::string::String,
-    /// How the stack's files are read.
-    #[prost(enumeration = "ComposeDialect", tag = "40")]
-    pub dialect: i32,
-}
-/// A service in a deployment.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DeployedService {
-    /// The name of the service.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// What the deployment did to it.
-    #[prost(enumeration = "DeployedChange", tag = "2")]
-    pub change: i32,
-    /// The image as it was deployed. Empty for a pruned service.
-    #[prost(string, tag = "3")]
-    pub image: ::prost::alloc::string::String,
-    /// The image as the user named it, if it was resolved to a digest or pushed.
-    #[prost(string, tag = "4")]
-    pub image_name: ::prost::alloc::string::String,
-    /// The generation that the deployment left it with.
-    #[prost(uint64, tag = "5")]
-    pub generation: u64,
-    /// Its current progress. Only GetDeployment sets it. Besides the reasons of a service, it can have Monitoring,
-    /// InstancesStopping, InstancesFailed, HandingOver, TakingOver and Superseded.
-    #[prost(message, optional, tag = "6")]
-    pub readiness: ::core::option::Option<Readiness>,
-    /// Problems of the nodes that run its instances, such as a published port that another process uses. Only
-    /// GetDeployment sets them.
-    #[prost(string, repeated, tag = "7")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The deployed spec. Only set with include_definition.
-    #[prost(message, optional, tag = "8")]
-    pub spec: ::core::option::Option<ServiceSpec>,
-    /// Whether the service now differs from this deployment. Restarts and autoscaling do not count. Only set with
-    /// include_definition.
-    #[prost(bool, tag = "9")]
-    pub has_drifted: bool,
-    /// If it has drifted, its current spec. Unset if it no longer exists.
-    #[prost(message, optional, tag = "10")]
-    pub current_spec: ::core::option::Option<ServiceSpec>,
-}
-/// A config or secret that a deployment changed.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct DeployedFile {
-    /// The name of the config or secret.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// Whether it is a secret.
-    #[prost(bool, tag = "2")]
-    pub is_secret: bool,
-    /// The new version: 1 if it was created, and 0 if it was removed.
-    #[prost(uint64, tag = "3")]
-    pub version: u64,
-}
-/// Why a service made its deployment fail.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct DeploymentFailure {
-    /// The name of the service.
-    #[prost(string, tag = "1")]
-    pub service: ::prost::alloc::string::String,
-    /// A stable, machine-readable cause: a reason of Readiness, or InstancesFailed.
-    #[prost(string, tag = "2")]
-    pub reason: ::prost::alloc::string::String,
-    /// A human-readable cause.
-    #[prost(string, tag = "3")]
-    pub message: ::prost::alloc::string::String,
-    /// The instance that failed, such as web.1. May be empty.
-    #[prost(string, tag = "4")]
-    pub instance: ::prost::alloc::string::String,
-    /// The last lines that it wrote.
-    #[prost(string, repeated, tag = "5")]
-    pub log: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct DeployStackRequest {
-    /// The name of the stack. Required, unless the files in `compose` have one.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// Compose files for the master to read, instead of services, configs, secrets and compose_file. Errors then
-    /// have a position in a file as their field.
-    #[prost(message, optional, tag = "2")]
-    pub compose: ::core::option::Option<ReadComposeRequest>,
-    /// The services. Each gets the label skein.stack, and brings the networks that it defines.
-    #[prost(message, repeated, tag = "3")]
-    pub services: ::prost::alloc::vec::Vec<ServiceSpec>,
-    /// The configs. One that exists must have the same content.
-    #[prost(message, repeated, tag = "4")]
-    pub configs: ::prost::alloc::vec::Vec<ConfigSpec>,
-    /// The secrets, each with its name, labels and content. Changed content creates a new version.
-    #[prost(message, repeated, tag = "5")]
-    pub secrets: ::prost::alloc::vec::Vec<ConfigSpec>,
-    /// Removes the services of the stack that are not listed. The configs and secrets that its deployments created are
-    /// removed in any case, once they are neither listed, used, nor needed for a rollback.
-    #[prost(bool, tag = "6")]
-    pub prune: bool,
-    /// Names of services, configs and secrets that are not listed, but must not be removed.
-    #[prost(string, repeated, tag = "7")]
-    pub keep: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Names of listed services that are deployed as stopped. The other listed services start.
-    #[prost(string, repeated, tag = "30")]
-    pub stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Time from the stop signal to SIGKILL for the containers that are replaced or pruned. Default: their stop_grace.
-    #[prost(message, optional, tag = "31")]
-    pub stop_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// A Compose file for GetDeployment to return.
-    #[prost(string, tag = "8")]
-    pub compose_file: ::prost::alloc::string::String,
-    /// A description for the history, of up to 1,024 bytes.
-    #[prost(string, tag = "9")]
-    pub message: ::prost::alloc::string::String,
-    /// If the deployment fails, the masters roll the stack back to the last one that succeeded.
-    #[prost(bool, tag = "10")]
-    pub rollback_on_failure: bool,
-    /// How long the instances of new services must stay ready. Default: the monitor of each service's update policy.
-    #[prost(message, optional, tag = "11")]
-    pub monitor: ::core::option::Option<::prost_types::Duration>,
-    /// If set, the call fails with FAILED_PRECONDITION if the services have changed since a response had this etag.
-    #[prost(string, tag = "12")]
-    pub plan_etag: ::prost::alloc::string::String,
-    /// Return the resulting services.
-    #[prost(bool, tag = "13")]
-    pub include_services: bool,
-    /// With validate_only, also predict the effect on instances, as PlanServices does.
-    #[prost(bool, tag = "14")]
-    pub predict_instances: bool,
-    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
-    /// returns the same deployment; see api.proto.
-    #[prost(string, tag = "15")]
-    pub request_id: ::prost::alloc::string::String,
-    /// Validate the request without applying it.
-    #[prost(bool, tag = "16")]
-    pub validate_only: bool,
-    /// Confirms that services may start without data that they have or might have. Otherwise, the
-    /// call fails with FAILED_PRECONDITION and the type STORAGE_CHANGED.
-    #[prost(bool, tag = "17")]
-    pub accept_storage_change: bool,
-    /// The volumes that must exist on a node before a service starts with them.
-    #[prost(string, repeated, tag = "18")]
-    pub external_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The sources of mounts that are single files at the project's home. Removing such a mount causes only a warning.
-    #[prost(string, repeated, tag = "40")]
-    pub single_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What else happens to the listed services that exist.
-    #[prost(message, optional, tag = "41")]
-    pub renewal: ::core::option::Option<RenewalOptions>,
-}
-/// The steps that `skein compose up` adds to a deployment. They are committed with it, or not at all.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RenewalOptions {
-    /// Removes a service whose mode changes, and creates it again. It keeps its named volumes; its anonymous ones are
-    /// deleted later, as after any removal. The call fails with FAILED_PRECONDITION and the type IMMUTABLE if the service is
-    /// running, IN_USE if one of its runs is, and BUSY during a recovery or if a container is starting, stopping or
-    /// unreachable.
-    #[prost(bool, tag = "1")]
-    pub change_modes: bool,
-    /// Starts the services and jobs that have exited again, even if their specs are unchanged, or they were still running
-    /// when plan_etag was computed. Set request_id, or a retry can run a job again. Ignored during a recovery.
-    #[prost(bool, tag = "2")]
-    pub rerun_exited: bool,
-    /// Restarts a running service if the deployment replaces or restarts one of its running restart_dependencies.
-    #[prost(bool, tag = "3")]
-    pub restart_dependents: bool,
-    /// For restart_dependents. The master adds the dependencies that have `restart: true` in uploaded files.
-    #[prost(message, repeated, tag = "4")]
-    pub restart_dependencies: ::prost::alloc::vec::Vec<RestartDependency>,
-}
-/// A dependency with which a service restarts. It has no effect unless the deployment lists both services.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RestartDependency {
-    /// The name of the dependent service.
-    #[prost(string, tag = "1")]
-    pub service: ::prost::alloc::string::String,
-    /// The name of the service that it depends on.
-    #[prost(string, tag = "2")]
-    pub dependency: ::prost::alloc::string::String,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct DeployStackResponse {
-    /// The new deployment or, with validate_only, the one that would result.
-    #[prost(message, optional, tag = "1")]
-    pub deployment: ::core::option::Option<Deployment>,
-    /// With include_services, the resulting state of the listed and the pruned services.
-    #[prost(message, repeated, tag = "2")]
-    pub services: ::prost::alloc::vec::Vec<Service>,
-    /// Settings that are ignored or cannot work on this cluster. Each starts with a field, such as
-    /// services\[0\].container.image, or with a position in a file, followed by a colon and a space.
-    #[prost(string, repeated, tag = "3")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// With validate_only, an etag that covers the current specs of the listed and the pruned services.
-    #[prost(string, tag = "4")]
-    pub plan_etag: ::prost::alloc::string::String,
-    /// With predict_instances, the slots that would change.
-    #[prost(message, repeated, tag = "5")]
-    pub instances: ::prost::alloc::vec::Vec<PlannedInstance>,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RollBackStackRequest {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// The number of a deployment that has succeeded. Default: the last one or, if that is the current one, the last one
-    /// with other specs.
-    #[prost(uint64, tag = "2")]
-    pub to: u64,
-    /// A description for the history, of up to 1,024 bytes.
-    #[prost(string, tag = "3")]
-    pub message: ::prost::alloc::string::String,
-    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
-    /// returns the same deployment; see api.proto.
-    #[prost(string, tag = "4")]
-    pub request_id: ::prost::alloc::string::String,
-    /// Validate the request without applying it.
-    #[prost(bool, tag = "5")]
-    pub validate_only: bool,
-    /// Confirms that services may start without data that they have or might have. Otherwise, the
-    /// call fails with FAILED_PRECONDITION and the type STORAGE_CHANGED.
-    #[prost(bool, tag = "6")]
-    pub accept_storage_change: bool,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RollBackStackResponse {
-    /// The new deployment or, with validate_only, the one that would result.
-    #[prost(message, optional, tag = "1")]
-    pub deployment: ::core::option::Option<Deployment>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetDeploymentRequest {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// The number of the deployment. Default: the latest.
-    #[prost(uint64, tag = "2")]
-    pub number: u64,
-    /// Delays the response until the deployment has an outcome or needs a user, by at most this long, up to an hour.
-    #[prost(message, optional, tag = "3")]
-    pub wait: ::core::option::Option<::prost_types::Duration>,
-    /// Also return the specs, the Compose file, and how the stack has drifted from them.
-    #[prost(bool, tag = "4")]
-    pub include_definition: bool,
-    /// The consistency level of the read.
-    #[prost(enumeration = "Consistency", tag = "5")]
-    pub consistency: i32,
-    /// Also end the wait once the readiness of each service is healthy or has a startup_period.
-    #[prost(bool, tag = "6")]
-    pub until_ready: bool,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct GetDeploymentResponse {
-    /// The requested deployment.
-    #[prost(message, optional, tag = "1")]
-    pub deployment: ::core::option::Option<Deployment>,
-    /// With include_definition, the services that the stack has now and the deployment does not record.
-    #[prost(message, repeated, tag = "2")]
-    pub added_services: ::prost::alloc::vec::Vec<ServiceSpec>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListDeploymentsRequest {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// The consistency level of the read.
-    #[prost(enumeration = "Consistency", tag = "2")]
-    pub consistency: i32,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct ListDeploymentsResponse {
-    /// Empty if the stack has not been deployed with DeployStack.
-    #[prost(message, repeated, tag = "1")]
-    pub deployments: ::prost::alloc::vec::Vec<Deployment>,
-    /// The deployment to which RollBackStack returns by default, or 0.
-    #[prost(uint64, tag = "2")]
-    pub rollback_target: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListStacksRequest {
-    /// Default: linearizable.
-    #[prost(enumeration = "Consistency", tag = "1")]
-    pub consistency: i32,
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct ListStacksResponse {
-    /// Sorted by name.
-    #[prost(message, repeated, tag = "1")]
-    pub stacks: ::prost::alloc::vec::Vec<StackSummary>,
-}
-/// The totals of a stack's services, without the runs of scheduled jobs.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct StackSummary {
-    /// The name of the stack.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// Number of services.
-    #[prost(uint32, tag = "2")]
-    pub services: u32,
-    /// Number of instances that are ready or have completed. A job's instances count only once they have completed.
-    #[prost(uint32, tag = "3")]
-    pub ready: u32,
-    /// Number of desired instances.
-    #[prost(uint32, tag = "4")]
-    pub desired: u32,
-}
-/// The outcome of a deployment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum DeploymentOutcome {
-    Unspecified = 0,
-    /// At least one service has not finished.
-    InProgress = 1,
-    /// All services run as specified and have stayed ready, and pruned services are gone.
-    Succeeded = 2,
-    /// A service has failed. The latest deployment of a stack still succeeds if its services recover.
-    Failed = 3,
-    /// Another deployment or a user changed one of its services before it had finished.
-    Superseded = 4,
-    /// A rollback has undone it. It had succeeded if reason is empty.
-    RolledBack = 5,
-}
-impl DeploymentOutcome {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "DEPLOYMENT_OUTCOME_UNSPECIFIED",
-            Self::InProgress => "DEPLOYMENT_OUTCOME_IN_PROGRESS",
-            Self::Succeeded => "DEPLOYMENT_OUTCOME_SUCCEEDED",
-            Self::Failed => "DEPLOYMENT_OUTCOME_FAILED",
-            Self::Superseded => "DEPLOYMENT_OUTCOME_SUPERSEDED",
-            Self::RolledBack => "DEPLOYMENT_OUTCOME_ROLLED_BACK",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "DEPLOYMENT_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
-            "DEPLOYMENT_OUTCOME_IN_PROGRESS" => Some(Self::InProgress),
-            "DEPLOYMENT_OUTCOME_SUCCEEDED" => Some(Self::Succeeded),
-            "DEPLOYMENT_OUTCOME_FAILED" => Some(Self::Failed),
-            "DEPLOYMENT_OUTCOME_SUPERSEDED" => Some(Self::Superseded),
-            "DEPLOYMENT_OUTCOME_ROLLED_BACK" => Some(Self::RolledBack),
-            _ => None,
-        }
-    }
-}
-/// What a deployment did to a service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum DeployedChange {
-    Unspecified = 0,
-    /// The service did not exist.
-    Created = 1,
-    /// It had another spec, or its failed pre_start step is retried.
-    Updated = 2,
-    /// It already had this spec.
-    Unchanged = 3,
-    /// It was pruned.
-    Removed = 4,
-    /// It belongs to the stack, but the deployment did not list it.
-    Omitted = 5,
-}
-impl DeployedChange {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "DEPLOYED_CHANGE_UNSPECIFIED",
-            Self::Created => "DEPLOYED_CHANGE_CREATED",
-            Self::Updated => "DEPLOYED_CHANGE_UPDATED",
-            Self::Unchanged => "DEPLOYED_CHANGE_UNCHANGED",
-            Self::Removed => "DEPLOYED_CHANGE_REMOVED",
-            Self::Omitted => "DEPLOYED_CHANGE_OMITTED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "DEPLOYED_CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
-            "DEPLOYED_CHANGE_CREATED" => Some(Self::Created),
-            "DEPLOYED_CHANGE_UPDATED" => Some(Self::Updated),
-            "DEPLOYED_CHANGE_UNCHANGED" => Some(Self::Unchanged),
-            "DEPLOYED_CHANGE_REMOVED" => Some(Self::Removed),
-            "DEPLOYED_CHANGE_OMITTED" => Some(Self::Omitted),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod stack_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Deploys stacks as a whole, and keeps their histories.
-    #[derive(Debug, Clone)]
-    pub struct StackServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> StackServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> StackServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            StackServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Validates and authorizes the final state of a stack, and commits all of it or nothing. Returns once it is
-        /// committed; use GetDeployment to wait for the outcome.
-        pub async fn deploy_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeployStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeployStackResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/DeployStack", request.into_request()).await
-        }
-        /// Starts a deployment that returns all services to an earlier one, restores those that were pruned, and removes those
-        /// that were added. Volumes are kept. Jobs and pre_start steps do not run again.
-        pub async fn roll_back_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RollBackStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RollBackStackResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RollBackStack", request.into_request()).await
-        }
-        /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
-        /// RemoveStack, it returns once it is committed; use GetStackProgress to wait.
-        pub async fn stop_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::StopStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StopStackResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StopStack", request.into_request()).await
-        }
-        /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
-        /// before the start. Each gets a new instance, which stops once its container exists.
-        pub async fn create_containers(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateContainersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateContainersResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/CreateContainers", request.into_request()).await
-        }
-        /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
-        /// deployment. Fails with NOT_FOUND if the stack has no services.
-        pub async fn start_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::StartStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StartStackResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StartStack", request.into_request()).await
-        }
-        /// Restarts services with rolling updates, each after its dependencies, and starts stopped ones.
-        pub async fn restart_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RestartStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RestartStackResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RestartStack", request.into_request()).await
-        }
-        /// Stops services as StopStack does, and removes them. The history is deleted with the last one. Idempotent.
-        pub async fn remove_stack(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RemoveStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveStackResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RemoveStack", request.into_request()).await
-        }
-        /// Lists the stacks and Compose projects that have services.
-        pub async fn list_stacks(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListStacksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListStacksResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ListStacks", request.into_request()).await
-        }
-        /// Reports which services of a stack are still starting or stopping, and the result of its removal.
-        pub async fn get_stack_progress(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetStackProgressRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetStackProgressResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetStackProgress", request.into_request()).await
-        }
-        /// Predicts what the loss of each node would do to a stack, and changes nothing.
-        pub async fn explain_availability(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ExplainAvailabilityRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExplainAvailabilityResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ExplainAvailability", request.into_request()).await
-        }
-        /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
-        pub async fn get_deployment(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetDeploymentRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetDeploymentResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetDeployment", request.into_request()).await
-        }
-        /// Lists the history of a stack, latest first. Each entry lists only the services that it changed.
-        pub async fn list_deployments(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListDeploymentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListDeploymentsResponse>,
-            tonic::Status,
-        > {
-            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ListDeployments", request.into_request()).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod stack_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with StackServiceServer.
-    #[async_trait]
-    pub trait StackService: std::marker::Send + std::marker::Sync + 'static {
-        /// Validates and authorizes the final state of a stack, and commits all of it or nothing. Returns once it is
-        /// committed; use GetDeployment to wait for the outcome.
-        async fn deploy_stack(
-            &self,
-            request: tonic::Request<super::DeployStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeployStackResponse>,
-            tonic::Status,
-        >;
-        /// Starts a deployment that returns all services to an earlier one, restores those that were pruned, and removes those
-        /// that were added. Volumes are kept. Jobs and pre_start steps do not run again.
-        async fn roll_back_stack(
-            &self,
-            request: tonic::Request<super::RollBackStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RollBackStackResponse>,
-            tonic::Status,
-        >;
-        /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
-        /// RemoveStack, it returns once it is committed; use GetStackProgress to wait.
-        async fn stop_stack(
-            &self,
-            request: tonic::Request<super::StopStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StopStackResponse>,
-            tonic::Status,
-        >;
-        /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
-        /// before the start. Each gets a new instance, which stops once its container exists.
-        async fn create_containers(
-            &self,
-            request: tonic::Request<super::CreateContainersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateContainersResponse>,
-            tonic::Status,
-        >;
-        /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
-        /// deployment. Fails with NOT_FOUND if the stack has no services.
-        async fn start_stack(
-            &self,
-            request: tonic::Request<super::StartStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StartStackResponse>,
-            tonic::Status,
-        >;
-        /// Restarts services with rolling updates, each after its dependencies, and starts stopped ones.
-        async fn restart_stack(
-            &self,
-            request: tonic::Request<super::RestartStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RestartStackResponse>,
-            tonic::Status,
-        >;
-        /// Stops services as StopStack does, and removes them. The history is deleted with the last one. Idempotent.
-        async fn remove_stack(
-            &self,
-            request: tonic::Request<super::RemoveStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveStackResponse>,
-            tonic::Status,
-        >;
-        /// Lists the stacks and Compose projects that have services.
-        async fn list_stacks(
-            &self,
-            request: tonic::Request<super::ListStacksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListStacksResponse>,
-            tonic::Status,
-        >;
-        /// Reports which services of a stack are still starting or stopping, and the result of its removal.
-        async fn get_stack_progress(
-            &self,
-            request: tonic::Request<super::GetStackProgressRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetStackProgressResponse>,
-            tonic::Status,
-        >;
-        /// Predicts what the loss of each node would do to a stack, and changes nothing.
-        async fn explain_availability(
-            &self,
-            request: tonic::Request<super::ExplainAvailabilityRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExplainAvailabilityResponse>,
-            tonic::Status,
-        >;
-        /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
-        async fn get_deployment(
-            &self,
-            request: tonic::Request<super::GetDeploymentRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetDeploymentResponse>,
-            tonic::Status,
-        >;
-        /// Lists the history of a stack, latest first. Each entry lists only the services that it changed.
-        async fn list_deployments(
-            &self,
-            request: tonic::Request<super::ListDeploymentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListDeploymentsResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Deploys stacks as a whole, and keeps their histories.
-    #[derive(Debug)]
-    pub struct StackServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> StackServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for StackServiceServer<T>
-    where
-        T: StackService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            let server = crate::unary::Server {
-                accept_compression: self.accept_compression_encodings,
-                send_compression: self.send_compression_encodings,
-                max_decoding_size: self.max_decoding_message_size,
-                max_encoding_size: self.max_encoding_message_size,
-            };
-            match req.uri().path() {
-                "/skein.v1.StackService/DeployStack" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::deploy_stack(it, req)))
-                }
-                "/skein.v1.StackService/RollBackStack" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::roll_back_stack(it, req)))
-                }
-                "/skein.v1.StackService/StopStack" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::stop_stack(it, req)))
-                }
-                "/skein.v1.StackService/CreateContainers" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_containers(it, req)))
-                }
-                "/skein.v1.StackService/StartStack" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::start_stack(it, req)))
-                }
-                "/skein.v1.StackService/RestartStack" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restart_stack(it, req)))
-                }
-                "/skein.v1.StackService/RemoveStack" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_stack(it, req)))
-                }
-                "/skein.v1.StackService/ListStacks" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_stacks(it, req)))
-                }
-                "/skein.v1.StackService/GetStackProgress" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_stack_progress(it, req)))
-                }
-                "/skein.v1.StackService/ExplainAvailability" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::explain_availability(it, req)))
-                }
-                "/skein.v1.StackService/GetDeployment" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_deployment(it, req)))
-                }
-                "/skein.v1.StackService/ListDeployments" => {
-                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_deployments(it, req)))
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for StackServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "skein.v1.StackService";
-    impl<T> tonic::server::NamedService for StackServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ForgetVolumeBackupsRequest {
     /// Deletes this cluster's backups of the service with this name. It must have been removed, or have no backup policy.
     #[prost(string, tag = "1")]
@@ -26174,6 +26719,9 @@ pub struct ListVolumesResponse {
     /// The host paths in which services store data on the nodes that responded. Each has its path as its name, and no size.
     #[prost(message, repeated, tag = "3")]
     pub host_paths: ::prost::alloc::vec::Vec<Volume>,
+    /// One for each stack whose data has a backup policy, sorted by name.
+    #[prost(message, repeated, tag = "40")]
+    pub drills: ::prost::alloc::vec::Vec<StackDrills>,
 }
 /// A node that did not report its volumes.
 #[derive(Debug)]
@@ -26238,6 +26786,9 @@ pub struct Volume {
     /// Set if the volume is replicated, or is being converted.
     #[prost(message, optional, tag = "15")]
     pub replication: ::core::option::Option<ReplicationStatus>,
+    /// Set for a stale copy that may have the latest surviving data of this replica.
+    #[prost(string, tag = "30")]
+    pub best_copy_of: ::prost::alloc::string::String,
 }
 /// The state of the two copies. All replicated volumes of a stack share it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -26314,6 +26865,9 @@ pub struct RemoveVolumeRequest {
     /// Required for a replicated volume, whose copies on both nodes are deleted.
     #[prost(bool, tag = "3")]
     pub all_copies: bool,
+    /// Required for a volume that has Volume.best_copy_of.
+    #[prost(bool, tag = "4")]
+    pub accept_data_loss: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -26578,6 +27132,9 @@ pub struct ListVolumeBackupsRequest {
     /// Include the backups that other clusters have saved in the same repository.
     #[prost(bool, tag = "2")]
     pub all_clusters: bool,
+    /// Also list the restore points that are volumes on nodes.
+    #[prost(bool, tag = "10")]
+    pub with_copies: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -26592,6 +27149,15 @@ pub struct ListVolumeBackupsResponse {
     /// The number of backups that were omitted because they belong to other clusters.
     #[prost(uint32, tag = "3")]
     pub other_clusters_backups: u32,
+    /// Why the backups in each of these locations are missing from the list. `warnings` repeats it.
+    #[prost(map = "string, string", tag = "20")]
+    pub unreadable_locations: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The originals that moves have left, and the data that restores have replaced. A restore accepts their IDs.
+    #[prost(message, repeated, tag = "10")]
+    pub copies: ::prost::alloc::vec::Vec<VolumeBackup>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -26604,7 +27170,7 @@ pub struct RestoreVolumeBackupRequest {
     /// Name or ID of the node to restore the volumes on. Default: the node that holds them.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
-    /// Restore the latest backup as of this time. Default: the latest backup.
+    /// Restore the latest point as of this time: a backup, or the original that a move has left. Default: the latest one.
     #[prost(message, optional, tag = "3")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
     /// ID, or unique ID prefix, of the backup to restore. If empty, `at` selects the backup.
@@ -26698,7 +27264,7 @@ pub struct VolumeTaskStatus {
     /// Unique in the cluster.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// One of backup, restore, copy, prune, forget, verify and replicate.
+    /// One of backup, restore, copy, prune, forget, verify, replicate and upload.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Name of the replica, volume or service.
