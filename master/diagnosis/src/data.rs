@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::service::ServiceSpec;
-use skein_proto::v1::{DataKind, DataNeed, Node, NodeData, Service};
+use skein_proto::v1::{DataKind, DataNeed, Liveness, Node, NodeData, Service};
 
 use crate::{
     check::{
@@ -23,7 +23,8 @@ pub(super) fn check(nodes: &[Node], services: &[Service]) -> Vec<CheckResult> {
         .collect();
     let data: Vec<_> =
         nodes.iter().flat_map(|one| one.data.iter().map(move |data| (node_name(one), data))).collect();
-    [left_volumes(&data), split_paths(&data, &projects), copied_paths(&data, &specs)].concat()
+    let absent = Vec::from_iter(nodes.iter().filter(|one| one.liveness() == Liveness::Down).map(node_name));
+    [left_volumes(&data, &absent), split_paths(&data, &projects), copied_paths(&data, &specs)].concat()
 }
 
 /// A backup of the project's directory would miss this data. That is intended for a project from another computer.
@@ -55,7 +56,7 @@ fn copied_paths(data: &[(&str, &NodeData)], specs: &[ServiceSpec]) -> Vec<CheckR
 }
 
 /// Only named volumes count. Updates routinely leave anonymous ones behind, and no command forgets a host path.
-fn left_volumes(data: &[(&str, &NodeData)]) -> Vec<CheckResult> {
+fn left_volumes(data: &[(&str, &NodeData)], absent: &[&str]) -> Vec<CheckResult> {
     let is_left = |node: &str, volume: &str| {
         let mut uses = data.iter().filter(|(other, one)| *other == node && one.source == volume);
         uses.all(|(_, one)| one.need() == DataNeed::LeftBehind)
@@ -65,14 +66,18 @@ fn left_volumes(data: &[(&str, &NodeData)]) -> Vec<CheckResult> {
     let owners = BTreeMap::from_iter(left.rev().map(|(node, one)| ((*node, &one.source), *one)));
     let describe = |((node, source), NodeData { owner, best_copy, .. }): ((&str, &String), &NodeData)| {
         let remove = format!("run skein volume rm {source} --node {node}");
+        let keep = format!("keep it, and see skein volume backups {owner}");
         let is_current = |one: &NodeData| {
             one.source == *source && one.owner == *owner && one.need() != DataNeed::LeftBehind
         };
         let (detail, remedy) = match data.iter().find(|(_, one)| is_current(one)) {
-            _ if *best_copy => (
-                format!("volume {source} on {node} may be the latest surviving data of {owner}"),
-                format!("keep it; skein volume backups {owner} lists what you can restore"),
-            ),
+            _ if *best_copy => {
+                (format!("volume {source} on {node} may be the latest surviving data of {owner}"), keep)
+            }
+            // A later backup exists, but nothing has shown yet that it can be restored.
+            Some((other, _)) if absent.contains(other) => {
+                (format!("{node} has an earlier copy of volume {source}, whose node {other} is down"), keep)
+            }
             Some((other, _)) => (
                 format!("{node} has an unused copy of volume {source}, which {owner} now uses on {other}"),
                 format!("once you no longer need that copy, {remove}"),
@@ -142,17 +147,17 @@ mod tests {
     fn a_named_volume_that_every_replica_has_left_is_reported() {
         let (left, used) = (data(Volume, "pg", "db.1", LeftBehind), data(Volume, "pg", "dump.1", Stopped));
         let anonymous = data(AnonymousVolume, "db.1.g1", "db.1", LeftBehind);
-        let found = left_volumes(&[("n1", &left), ("n1", &anonymous), ("n2", &used)]);
+        let found = left_volumes(&[("n1", &left), ("n1", &anonymous), ("n2", &used)], &[]);
         let messages: Vec<_> = found.iter().map(|one| one.message.as_str()).collect();
         assert_eq!(messages, ["db.1 has left volume pg behind on n1, and uses other storage"]);
-        assert!(left_volumes(&[("n1", &left), ("n1", &used)]).is_empty());
+        assert!(left_volumes(&[("n1", &left), ("n1", &used)], &[]).is_empty());
     }
 
     #[test]
     fn the_original_of_a_moved_volume_is_reported_once_as_a_copy() {
         let [first, second] = ["web.1", "web.2"].map(|owner| data(Volume, "files", owner, LeftBehind));
         let moved = data(Volume, "files", "web.1", InUse);
-        let found = left_volumes(&[("n1", &first), ("n1", &second), ("n2", &moved)]);
+        let found = left_volumes(&[("n1", &first), ("n1", &second), ("n2", &moved)], &[]);
         let messages: Vec<_> = found.iter().map(|one| one.message.as_str()).collect();
         assert_eq!(messages, ["n1 has an unused copy of volume files, which web.1 now uses on n2"]);
     }
@@ -160,9 +165,13 @@ mod tests {
     #[test]
     fn the_best_surviving_copy_is_not_offered_for_deletion() {
         let left = NodeData { best_copy: true, ..data(Volume, "pg", "db.1", LeftBehind) };
-        let found = left_volumes(&[("n1", &left), ("n2", &data(Volume, "pg", "db.1", Stopped))]);
+        let found = left_volumes(&[("n1", &left), ("n2", &data(Volume, "pg", "db.1", Stopped))], &[]);
         assert_eq!(found[0].message, "volume pg on n1 may be the latest surviving data of db.1");
         assert!(!found[0].to_string().contains("volume rm"));
+        let [older, lost] = [LeftBehind, Stopped].map(|need| data(Volume, "pg", "db.1", need));
+        assert!(
+            !left_volumes(&[("n1", &older), ("n2", &lost)], &["n2"])[0].to_string().contains("volume rm")
+        );
     }
 
     #[test]

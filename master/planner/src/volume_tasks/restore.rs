@@ -212,9 +212,24 @@ impl VolumePlanner {
         Ok(())
     }
 
+    /// Another task may have written to the copy with which the replica would continue.
+    fn check_adoption(&self, task: &VolumeTask, restore: &RestoreWork) -> Result<(), String> {
+        let Some(source) = restore.backup.as_ref().filter(|_| task.adopts_copy()) else { return Ok(()) };
+        let is_left = |name: &String| {
+            let mut left = self.state.volumes().left_on(task.node);
+            left.any(|(_, copy)| Some(copy.at) == source.created_at && copy.sources.contains_key(name))
+        };
+        let moves = self.state.volumes().content_node(restore.service, restore.slot) != Some(task.node);
+        (moves && source.volumes.iter().all(is_left)).then_some(()).ok_or_else(|| {
+            let (name, node) = (&task.target, self.state.node_name(task.node));
+            format!("the copy on {node} has changed since it was chosen: see skein volume backups {name}")
+        })
+    }
+
     pub(super) fn check_restore(&self, task: &VolumeTask, restore: &RestoreWork) -> Result<(), String> {
         self.check_not_restoring(&self.replicas_of(task), Some(task))?;
         self.check_constraints(task)?;
+        self.check_adoption(task, restore)?;
         self.check_level(restore, task.node)?;
         let (name, node) = (&task.target, self.state.node_name(task.node));
         let known = self.state.volumes().backups_of(restore.service, restore.slot);
@@ -249,17 +264,6 @@ impl VolumePlanner {
                 "{node} has a stale copy of the volumes of {name}, and this backup can be loaded only into empty \
                  volumes. Find the copy with skein volume ls --node {node}, then delete it with skein volume rm"
             ));
-        }
-        if let Some(source) = restore.backup.as_ref().filter(|_| task.adopts_copy()) {
-            let is_left = |name| {
-                let mut left = self.state.volumes().left_on(task.node);
-                left.any(|(_, copy)| Some(copy.at) == source.created_at && copy.sources.contains_key(name))
-            };
-            if !moves || !source.volumes.iter().all(is_left) {
-                return Err(format!(
-                    "the copy on {node} has changed since it was chosen: see skein volume backups {name}"
-                ));
-            }
         }
         if moves {
             check_move(&self.state, task, restore)?;
