@@ -33,7 +33,7 @@
   const details = query(NodeService.method.getNode, () => ({ node: id }), 5000);
   const operations = query(OperationService.method.listOperations, () => ({}), 2000);
   const operation = $derived(
-    node && operations.data?.operations.find(({ kind, target }) => kind !== 'move-data' && target === nodeName(node)),
+    node && operations.data?.operations.find(({ kind, target }) => kind.endsWith('-node') && target === nodeName(node)),
   );
   const operationAction = $derived(
     operation && !operation.finishedAt

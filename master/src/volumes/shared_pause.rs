@@ -38,7 +38,11 @@ impl LeaderVolumes {
                 let _ = timeout(TICK, reached).await;
             }
         };
-        let phases = timeout(STAGED_WITHIN, all_reached).await.unwrap_or_default();
+        // The wait must not use up a short `timeout` of the service.
+        let left =
+            self.store.snapshot().volume_tasks().get(task).map(|own| own.deadline.since(self.store.now()));
+        let phases =
+            timeout(STAGED_WITHIN.min(left.unwrap_or_default() / 2), all_reached).await.unwrap_or_default();
         point.simultaneous =
             u32::try_from(phases.len()) == Ok(point.replicas) && phases.iter().all(|other| *other == phase);
         point

@@ -42,6 +42,12 @@ impl Api {
         intent: StorageIntent,
     ) -> BoxFuture<'a, Result<WriteResult, CallError>> {
         Box::pin(async move {
+            // The rehearsal authorizes the caller, and recognizes a retry.
+            if let Err(busy) = check_not_restoring(&self.store.snapshot(), &kind)
+                && Box::pin(write.rehearse(&self.store, kind.clone())).await?.is_some()
+            {
+                return Err(busy.into());
+            }
             if affected_services(&self.store.snapshot(), &kind).is_empty() {
                 return write.run(&self.store, kind).await;
             }
@@ -59,7 +65,6 @@ impl Api {
         let Some((before, after)) = write.rehearse(&self.store, command.clone()).await? else {
             return Ok(Vec::new());
         };
-        check_not_restoring(&before, command)?;
         let (original, before) = (before.clone(), Box::new(before.without_recreated(command)?));
         let admission = StorageAdmission { before: &before, after: &after, command, intent };
         let mut admitted = admission.decide(&self.survey(admission).await?)?;
@@ -82,7 +87,7 @@ impl Api {
         }
         admitted
             .warnings
-            .extend(Box::pin(self.back_up_before_release(write, command, (&original, &after))).await);
+            .extend(Box::pin(self.back_up_before_release(write, command, (&*original, &*after))).await);
         Ok(admitted.warnings)
     }
 

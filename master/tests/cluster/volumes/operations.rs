@@ -164,3 +164,29 @@ async fn even_the_preview_of_a_retirement_requires_the_upgrade() {
     assert_eq!(reason(&preview.unwrap_err()).1, "UPGRADE_INCOMPLETE");
     master.halt().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_image_follows_a_backup_or_is_deployed_with_a_warning() {
+    let ((master, _folder), repository) = (start().await, SharedFakeRepository::default());
+    let _agent = agent(&master, 1, &repository).await;
+    set_password(&channel(&master)).await;
+    set_location(&channel(&master)).await;
+    let release = async |image: &str| {
+        let mut spec = db(Some(BackupPolicy { cron: "@yearly".to_owned(), ..BackupPolicy::default() }));
+        image.clone_into(&mut spec.container.image);
+        let mut services = ServiceServiceClient::new(channel(&master));
+        let warnings = services.apply_service(apply_request(&spec)).await.unwrap().into_inner().warnings;
+        let is_warned = warnings.iter().any(|text| text.contains("was not backed up before this release"));
+        (repository.lock().unwrap().backups.len(), is_warned)
+    };
+    release("db:1").await;
+    until("the first backup", async || {
+        let state = master.store().snapshot();
+        state.volumes().backups_of(state.service_by_name("db")?.id, Slot::Number(1)).last
+    })
+    .await;
+    assert_eq!(release("db:1").await, (1, false));
+    assert_eq!(release("db:2").await, (2, false));
+    repository.lock().unwrap().problem = Some(("backup", "the disk is full"));
+    assert_eq!(release("db:3").await, (2, true));
+}
