@@ -15,7 +15,10 @@ use std::{collections::BTreeSet, io};
 use skein_common::{image::with_tag, service::Mount};
 use skein_compose::{ProjectPath, STACK_LABEL, Stack, StackService};
 use skein_output::text::{bytes, printable};
-use skein_project_files::{PackCache, PackedFiles, WritableMount, lacks_ignored_content, pack_files};
+use skein_project_files::{
+    PackCache, PackedFiles, PhysicalPath, WritableMount, lacks_ignored_content, pack_files, tracked_digest,
+};
+use skein_proto::v1::Service;
 use tokio::task;
 
 pub use self::{
@@ -62,7 +65,9 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
     if stack.paths.iter().all(|path| path.reference.is_some()) {
         return Ok(());
     }
-    let mounts = deployed_mounts(app, stack).await?;
+    let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    withhold_source_data(stack, &known);
+    let mounts = mounts_of(&known);
     let deployed: BTreeSet<_> =
         mounts.iter().filter(|mount| mount.storage().pins()).map(|mount| mount.source.clone()).collect();
     let nodes =
@@ -221,8 +226,24 @@ fn check_mount_point(stack: &Stack, path: &ProjectPath) -> Result<(), Failure> {
 }
 
 async fn deployed_mounts(app: &App, stack: &Stack) -> Result<Vec<Mount>, Failure> {
-    let specs = images::deployed_specs(&app.api.services(&[(STACK_LABEL, &stack.name)]).await?);
-    Ok(specs.into_values().flat_map(|spec| spec.container.mounts).collect())
+    Ok(mounts_of(&app.api.services(&[(STACK_LABEL, &stack.name)]).await?))
+}
+
+fn mounts_of(known: &[Service]) -> Vec<Mount> {
+    images::deployed_specs(known).into_values().flat_map(|spec| spec.container.mounts).collect()
+}
+
+/// At the home of its source, a sealed copy keeps its restored data instead of receiving the live files. It still gets
+/// a path with files that Git tracks.
+fn withhold_source_data(stack: &mut Stack, known: &[Service]) {
+    let Some(copy) = known.iter().find_map(|service| service.copy.as_ref()) else { return };
+    for path in stack.paths.clone().iter().filter(|path| path.holds_data) {
+        if copy.paths.contains_key(&*PhysicalPath::of(&path.local).path.to_string_lossy())
+            && tracked_digest(&path.project, &path.local).unwrap_or_default().is_empty()
+        {
+            stack.set_files(&path.name, "");
+        }
+    }
 }
 
 /// A service that can write to the path, preferably one that sets its user.

@@ -142,7 +142,13 @@ impl TableRow for StackSummary {
     const COLUMNS: &'static [Column] = &[column("NAME"), column("SERVICES"), column("READY")];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
-        vec![self.name.clone(), self.services.to_string(), format!("{}/{}", self.ready, self.desired)]
+        let copy = self.copy.as_ref().map(|copy| {
+            let end = text::instant(copy.expires_at.as_ref())
+                .map(|at| format!(" until {}", text::rfc3339_seconds(at)));
+            format!(" (sealed {} of {}{})", copy.purpose, copy.source, end.unwrap_or_default())
+        });
+        let ready = format!("{}/{}{}", self.ready, self.desired, copy.unwrap_or_default());
+        vec![self.name.clone(), self.services.to_string(), ready]
     }
 
     fn name(&self) -> String {
@@ -150,7 +156,13 @@ impl TableRow for StackSummary {
     }
 
     fn json(&self) -> Value {
-        json!({ "name": self.name, "services": self.services, "ready": self.ready, "desired": self.desired })
+        let mut value = json!({ "name": self.name, "services": self.services, "ready": self.ready, "desired": self.desired });
+        if let Some(copy) = &self.copy {
+            let expires_at = text::instant(copy.expires_at.as_ref()).map(text::rfc3339_seconds);
+            value["copy"] =
+                json!({ "source": copy.source, "purpose": copy.purpose, "expiresAt": expires_at });
+        }
+        value
     }
 }
 
@@ -176,6 +188,15 @@ mod tests {
     use skein_proto::v1::JobRun;
 
     use super::*;
+
+    #[test]
+    fn a_stack_row_shows_the_source_and_the_end_of_a_copy() {
+        let (source, purpose) = ("shop".to_owned(), "clone".to_owned());
+        let expires_at = Some(Default::default());
+        let copy = Some(skein_proto::v1::SealedCopy { source, purpose, expires_at, ..Default::default() });
+        let cells = StackSummary { copy, ..Default::default() }.cells(Timestamp::default());
+        assert_eq!(cells[2], "0/0 (sealed clone of shop until 1970-01-01T00:00:00Z)");
+    }
 
     #[test]
     fn job_row_shows_completions_and_failure_reason() {

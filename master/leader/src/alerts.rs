@@ -88,6 +88,11 @@ impl Controller for Alerts {
         let steps = if self.has_evaluated { None } else { self.evaluate_rules(alerts, inputs) };
         self.has_evaluated = steps.is_some();
         if let Some(mut steps) = steps {
+            // Nobody is on call for a sealed copy. An earlier alert with the same labels must still end.
+            steps.retain(|step| {
+                state.seal(state.stack_of_alert(&step.labels)).is_none()
+                    || alerts.alert(&step.labels).is_some()
+            });
             alerting::add_drill_logs(state, &mut steps);
             // Annotations may be long, and a large outage fires thousands of alerts together.
             let batches = by_size(steps, BATCH_BYTES, weight).into_iter();

@@ -140,6 +140,30 @@ fn a_notification_waits_for_its_log_entry_and_is_retried_until_it_is_delivered()
 }
 
 #[test]
+fn no_alert_fires_for_a_sealed_copy() {
+    use skein_master_state::{
+        seal::Seal,
+        storage::volume_tasks::{VolumeEffect, VolumeUpdate},
+    };
+    let mut cluster = Cluster::routed(1);
+    let seal = Seal { stack: "review".to_owned(), source: "shop".to_owned(), ..Seal::default() };
+    let effects = vec![VolumeEffect::Seal(seal.into())];
+    cluster.accept(CommandKind::VolumeTask(VolumeUpdate { sequence: 0, task: None, effects }));
+    let rule = |stack: &str| AlertRule {
+        name: stack.to_owned(),
+        expr: "vector(1)".to_owned(),
+        labels: [("stack".to_owned(), stack.to_owned())].into(),
+        ..AlertRule::default()
+    };
+    let rules = vec![rule("review"), rule("shop")];
+    let config = AlertConfig { disabled: vec!["*".to_owned()], rules, ..AlertConfig::default() };
+    cluster.accept(CommandKind::ConfigureAlerts { expected: None, config: config.into() });
+    let (_, firing) = pass(&mut alerts::runner(), &cluster, &TestInputs::default(), true);
+    firing.into_iter().for_each(|kind| _ = cluster.accept(kind));
+    assert_eq!(Vec::from_iter(cluster.state.alerts().alerts().map(|alert| alert.rule())), ["shop"]);
+}
+
+#[test]
 fn a_machine_is_ordered_only_after_its_record_is_committed() {
     let (mut cluster, id, mut orders) = (Cluster::new(1), PoolId::from_random(1), Vec::new());
     cluster.accept(CommandKind::CreatePool { id, spec: pool("cloud", 1, 1).into() });

@@ -93,6 +93,7 @@ impl KeyRing {
     /// Decrypts a secret with the key that encrypted it.
     #[must_use]
     pub fn open(&self, name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        let (name, sealed) = skein_master_state::seal::encrypted_as(name, sealed);
         self.accepted().find_map(|held| sealing::open(&held.key, name, sealed))
     }
 }
@@ -123,6 +124,8 @@ mod tests {
         let held: Vec<_> = ring.accepted().map(|held| held.key.pin()).collect();
         assert_eq!(held, [second.pin(), third.pin()], "the third one was begun after the second");
         assert_eq!(ring.open("db", &sealed).as_deref(), Some(&b"content"[..]));
+        let copied = [&b"\0copied secret\0db\0"[..], &sealed].concat();
+        assert_eq!(ring.open("review_db", &copied).as_deref(), Some(&b"content"[..]));
         assert_eq!(*ring.for_name(Some(&masters_name(first.pin()))).key, second, "the first one is refused");
     }
 }

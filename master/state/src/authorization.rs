@@ -27,6 +27,7 @@ use crate::{
     certificates::CertificateCommand,
     networks::NetworkCommand,
     owners::{self, NameKind, Owner, OwnerTable},
+    seal::{CopyPurpose, Seal},
     workloads::{deployments::DeployStack, images::ImageCommand, lifecycle::StackCommand},
 };
 
@@ -208,6 +209,23 @@ pub fn authorize_images(caller: &Caller, stack: &str) -> Result<(), Authorizatio
 /// The caller is restricted to other stacks.
 pub fn authorize_read(caller: &Caller, action: &str, stack: &str) -> Result<(), AuthorizationDenied> {
     user_of(caller)?.filter(|user| !user.reads(stack)).map_or(Ok(()), |user| in_stack(user, action, stack))
+}
+
+/// Decides whether the caller may start a sealed copy. That needs the rights of [`authorize_exec`] in the source, whose
+/// data and secrets it contains. The masters choose the name of any copy but a clone.
+///
+/// # Errors
+/// [`AuthorizationDenied`] describes the permission that the caller lacks.
+pub fn authorize_copy(caller: &Caller, state: &ClusterState, seal: &Seal) -> Result<(), AuthorizationDenied> {
+    let Some(user) = user_of(caller)? else { return Ok(()) };
+    in_stack(user, "copy the data and secrets of", &seal.source)?;
+    if user.role >= Role::Operator || seal.purpose != CopyPurpose::Clone {
+        return Ok(());
+    }
+    in_stack(user, "deploy", &seal.stack)?;
+    // The seal reserves all names with this prefix.
+    let (table, names) = (state.owners(), format!("{}_*", seal.stack));
+    NameRules::new(user, state, &table, &seal.stack).volume(&names)
 }
 
 /// Decides whether the caller may run commands in the containers of a service.

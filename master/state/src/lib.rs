@@ -32,6 +32,8 @@ mod replay_rules;
 mod replay_tests;
 pub mod rollout_readiness;
 pub mod scaling;
+pub mod seal;
+mod sealing;
 pub mod sleep;
 pub mod state;
 pub mod status;

@@ -72,6 +72,7 @@ use crate::{
     feature_level::FeatureLevel,
     owners::OwnerTable,
     scaling::sizing::{NodePressure, ServiceSizing},
+    seal::Seal,
     storage::{backup_holders::BackupHolders, volume_tasks::VolumeTasks},
     workloads::{
         command_runs::{PendingSteps, RunPurpose},
@@ -105,6 +106,8 @@ pub struct ClusterState {
     pub(crate) handovers: OrdMap<Frontend, Handover>,
     /// By stack.
     pub(crate) removals: OrdMap<String, StackRemoval>,
+    /// The sealed copies, by stack.
+    pub(crate) seals: OrdMap<String, Arc<Seal>>,
     /// By stack and image name.
     pub(crate) removed_images: OrdMap<(String, String), RemovedImage>,
     /// The earlier specs of one-shot services that a rollback must not run again, by the name of the service.

@@ -50,7 +50,8 @@ impl ClusterState {
     }
 
     /// Empty = none.
-    pub(crate) fn stack_of_alert<'a>(&'a self, labels: &'a LabelSet) -> &'a str {
+    #[must_use]
+    pub fn stack_of_alert<'a>(&'a self, labels: &'a LabelSet) -> &'a str {
         let service = labels.get("service").and_then(|name| self.service_by_name(name));
         service.map(|one| one.spec.stack()).or(labels.get("stack").map(String::as_str)).unwrap_or_default()
     }

@@ -17,6 +17,7 @@ impl StackSummary {
             };
             let summary = found.entry(name).or_insert_with(|| Self { name: name.clone(), ..Self::default() });
             let status = service.status.clone().unwrap_or_default();
+            summary.copy.clone_from(&service.copy);
             summary.services += 1;
             summary.ready += status.completed + if service.job.is_some() { 0 } else { status.ready };
             summary.desired += status.desired;

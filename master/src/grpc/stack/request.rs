@@ -8,7 +8,7 @@ use prost::Message as _;
 use serde::Serialize;
 use skein_common::{
     ConfigId, FieldViolation, Violations,
-    access::Digest,
+    access::{Caller, Digest, Role},
     config::ConfigSpec,
     service::{STACK_LABEL, ServiceSpec},
 };
@@ -120,6 +120,7 @@ impl Api {
             deploy.info.commit = request.commit;
         }
         let mut warnings = self.seal_secrets(state, &mut deploy, secrets)?;
+        warnings.extend(seal_copy(state, &mut deploy));
         let requested = deploy.services.clone();
         warnings.extend(adapt_to_stack(state, &mut deploy, MAX_DEPLOYMENT_BYTES - bytes)?);
         restart_rules(renewal).apply(state, &mut deploy, self.store.now());
@@ -252,6 +253,20 @@ pub(super) fn upload_digest(upload: &v1::ReadComposeRequest) -> Digest {
     let files: BTreeMap<_, _> = files.iter().map(|(name, content)| (name, digest(content))).collect();
     let variables: BTreeMap<_, _> = variables.iter().collect();
     digest(&rmp_serde::to_vec(&(files, compose_files, stack, variables, dialect)).unwrap_or_default())
+}
+
+/// Adapts the deployment of a sealed copy, and returns a warning for each omitted service.
+fn seal_copy(state: &ClusterState, deploy: &mut DeployStack) -> Vec<String> {
+    let Some(seal) = state.seal(&deploy.stack) else { return Vec::new() };
+    let caller = current_call::caller();
+    let may_read = |stack: &str| match &caller {
+        Caller::User(user) => user.deploys(Some(stack).filter(|stack| !stack.is_empty())),
+        other => other.is(Role::Operator),
+    };
+    let sealed = state.sealed_deployment(seal, deploy, may_read);
+    *deploy = sealed.deploy;
+    let warn = |(name, reason)| format!("services: the sealed copy omits {name}, because {reason}");
+    sealed.omitted.into_iter().map(warn).collect()
 }
 
 /// Applies what depends on the state, and so must not enter the request's fingerprint. Returns warnings.

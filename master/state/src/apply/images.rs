@@ -37,12 +37,13 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &ImageCommand) -> Appl
     Ok(CommandOutcome::Done)
 }
 
-/// Project files can hold keys, so only their own stack mounts them.
+/// Project files can hold keys, so only their own stack and its sealed copies mount them.
 pub(super) fn check_files(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
-    let mut found = Violations::default();
+    let (mut found, source) = (Violations::default(), state.seal(spec.stack()).map(|seal| &seal.source));
     for (position, mount) in spec.container.mounts.iter().enumerate() {
         let is_own = |image: &Arc<PushedImage>| {
-            image.spec.stack == spec.stack() && image.spec.manifest.platform == FILES_PLATFORM
+            (image.spec.stack == spec.stack() || Some(&image.spec.stack) == source)
+                && image.spec.manifest.platform == FILES_PLATFORM
         };
         if mount
             .options

@@ -12,7 +12,7 @@ use skein_compose::{
 };
 use skein_proto::v1::{Node, Service};
 
-use super::{https, size_limit};
+use super::{https, sealed, size_limit};
 use crate::{
     app::App,
     failure::Failure,
@@ -83,11 +83,17 @@ where
         for warning in warnings {
             app.terminal.print_stderr(&warning.to_string());
         }
+        sealed::adapt(app, stack, &self.prepared.known);
         result.map_err(Failure::File)
     }
 
     async fn settle_home(&mut self, stack: &mut Stack) -> Result<(), Failure> {
         let (PreparationOptions { home, deploys, prune, .. }, known) = (self.options, &self.prepared.known);
+        // This checkout may be the home of the source, whose files a copy must not mount.
+        if known.iter().any(|service| service.copy.is_some()) {
+            let message = format!("{} is a sealed copy, and has no home: omit --move-home", stack.name);
+            return if home.moves { Err(Failure::Usage(message)) } else { Ok(()) };
+        }
         self.prepared.home = Box::pin(transfer::settle_home(self.app, stack, known, home)).await?;
         if deploys {
             Box::pin(transfer::check_paths(self.app, stack, known, prune, home.accepts_change)).await?;

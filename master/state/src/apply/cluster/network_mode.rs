@@ -39,6 +39,10 @@ pub(super) fn check(state: &ClusterState, new: &NetworkingConfig) -> Result<(), 
         return Ok(());
     }
     let refuse = |kind, reason: String| Err(precondition(kind, format!("cannot switch to {to}: {reason}")));
+    if let Some(seal) = state.seals().next() {
+        let reason = format!("only routed networks isolate the copy {0}: run skein stack rm {0}", seal.stack);
+        return refuse(Precondition::InUse, reason);
+    }
     if (from as u8).abs_diff(to as u8) > 1 && !state.services.is_empty() {
         return refuse(
             Precondition::WrongMode,

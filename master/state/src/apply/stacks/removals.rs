@@ -51,7 +51,10 @@ pub(in crate::apply) fn begin(
     (removal.revision, removal.phase) = (step.state.revision, RemovalPhase::Services);
     removal.files |= command.services.is_empty();
     removal.services.extend(ids);
+    let seal = step.state.seal(&command.stack).cloned();
     for volume in &options.volumes {
+        // The files of a sealed copy also name the volumes of its source.
+        let volume = &seal.as_ref().map_or_else(|| volume.clone(), |seal| seal.own_name(volume));
         let index = step.state.volumes();
         match index.home_mount(&command.stack, "", volume).and_then(Mount::home_volume) {
             Some(home) => {

@@ -46,6 +46,7 @@ pub(in crate::apply) fn resolve(
     state: &ClusterState,
     spec: &Arc<ServiceSpec>,
 ) -> Result<Arc<ServiceSpec>, Rejection> {
+    state.check_seals(spec)?;
     let spec = &super::project_homes::resolve(state, spec, false)?;
     crate::apply::images::check_files(state, spec)?;
     networks::resolve(state, &config::resolve(state, spec)?)
