@@ -456,13 +456,6 @@ impl ObservedState {
     }
 }
 
-impl ReportedStatus {
-    #[must_use]
-    pub const fn has_volumes(&self) -> bool {
-        matches!(self, Self::Observed(observed) if !observed.volumes.is_empty())
-    }
-}
-
 impl Instance {
     /// Whether its process has exited with code 0 without being stopped, and is not restarted.
     #[must_use]

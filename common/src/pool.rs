@@ -329,11 +329,6 @@ impl PoolPace {
     }
 
     #[must_use]
-    pub fn quiet(&self) -> Duration {
-        self.quiet.unwrap_or(Self::DEFAULT_QUIET)
-    }
-
-    #[must_use]
     pub fn provision_timeout(&self) -> Duration {
         self.provision_timeout.unwrap_or(Self::DEFAULT_PROVISION_TIMEOUT)
     }
