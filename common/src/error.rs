@@ -21,6 +21,12 @@ pub struct FieldViolation {
 pub struct Violations(pub Vec<FieldViolation>);
 
 impl Violations {
+    /// A list of one violation.
+    #[must_use]
+    pub fn of(field: impl Into<String>, description: impl Into<String>) -> Self {
+        Self(vec![FieldViolation { field: field.into(), description: description.into() }])
+    }
+
     /// Adds one violation.
     pub fn add(&mut self, field: impl Into<String>, description: impl Into<String>) {
         self.0.push(FieldViolation { field: field.into(), description: description.into() });

@@ -137,11 +137,7 @@ impl EvaluationInput {
     fn read(wire: v1::EvaluateRequest) -> Result<Self, Violations> {
         let mut reader = EvaluateFieldReader::default();
         let policy = wire.policy.map(AutoscalePolicy::try_from);
-        let policy = policy.unwrap_or_else(|| {
-            let mut found = Violations::default();
-            found.add("policy", "is required");
-            Err(found)
-        });
+        let policy = policy.unwrap_or_else(|| Err(Violations::of("policy", "is required")));
         let policy = policy.unwrap_or_else(|found| {
             reader.found.0.extend(found.0);
             AutoscalePolicy::new(1)

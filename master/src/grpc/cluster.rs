@@ -215,11 +215,10 @@ async fn predict_moves(
 
 impl Api {
     fn member(&self, name: &str, field: &'static str) -> Result<v1::Member, CallError> {
-        self.members().into_iter().find(|member| member.name == name).ok_or_else(|| {
-            let mut found = Violations::default();
-            found.add(field, format!("{name:?} is not a master of this cluster"));
-            found.into()
-        })
+        self.members()
+            .into_iter()
+            .find(|member| member.name == name)
+            .ok_or_else(|| Violations::of(field, format!("{name:?} is not a master of this cluster")).into())
     }
 
     fn client_of(&self, member: &v1::Member) -> Result<ClusterServiceClient<Channel>, String> {

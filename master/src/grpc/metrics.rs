@@ -48,11 +48,9 @@ impl MetricsService for Api {
         let query = decode_query(request.into_inner()).map_err(CallError::from)?;
         let warnings = unrecorded::warnings(&query.expression);
         let answered = blocking::run(move || evaluate_query(&leader, &query, &scope, now)).await;
-        let answered = answered.map(|curves| encode_curves(curves, warnings)).map_err(|error| {
-            let mut found = Violations::default();
-            found.add("expression", error.to_string());
-            found
-        });
+        let answered = answered
+            .map(|curves| encode_curves(curves, warnings))
+            .map_err(|error| Violations::of("expression", error.to_string()));
         Ok(Response::new(answered.map_err(CallError::from)?))
     }
 

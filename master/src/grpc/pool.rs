@@ -172,22 +172,15 @@ impl Api {
     async fn put_pool(&self, wire: v1::ApplyPoolRequest) -> Result<v1::ApplyPoolResponse, CallError> {
         let mut checks = RequestValidator::default();
         let spec = checks.required("spec", wire.spec).map(PoolSpec::try_from);
-        let spec = match spec {
-            Some(Ok(spec)) => Some(Arc::new(spec)),
-            Some(Err(violations)) => {
-                violations.0.into_iter().for_each(|one| checks.add(&one.field, one.description));
-                None
-            }
-            None => None,
-        };
+        let spec = spec.and_then(|spec| spec.map(Arc::new).map_err(|found| checks.extend(found)).ok());
         let expected = checks.etag(&wire.etag);
         let write = checks.write(wire.request_id, wire.validate_only, &("apply_pool", &spec, expected))?;
         let Some(spec) = spec else { return Ok(v1::ApplyPoolResponse::default()) };
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         if let Err(error) = self.credentials.check(&spec.provider) {
-            let mut found = Violations::default();
-            found.add(format!("spec.provider.{}", spec.provider.name()), error.to_string());
-            return Err(found.into());
+            return Err(
+                Violations::of(format!("spec.provider.{}", spec.provider.name()), error.to_string()).into()
+            );
         }
         let known = state.pool_by_name(&spec.name).map(|pool| pool.id);
         let kind = match known {

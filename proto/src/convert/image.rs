@@ -7,12 +7,6 @@ use skein_common::{
 
 use crate::v1;
 
-fn violation(field: &str, description: impl Into<String>) -> Violations {
-    let mut found = Violations::default();
-    found.add(field, description);
-    found
-}
-
 impl From<&ImageBlob> for v1::ImageBlob {
     fn from(blob: &ImageBlob) -> Self {
         Self { digest: blob.digest.to_string(), size_bytes: blob.size }
@@ -23,9 +17,9 @@ impl TryFrom<v1::ImageBlob> for ImageBlob {
     type Error = Violations;
 
     fn try_from(wire: v1::ImageBlob) -> Result<Self, Violations> {
-        let digest = wire.digest.parse().map_err(|error: String| violation("blob.digest", error))?;
+        let digest = wire.digest.parse().map_err(|error: String| Violations::of("blob.digest", error))?;
         if !(1..=MAX_IMAGE_BYTES).contains(&wire.size_bytes) {
-            return Err(violation(
+            return Err(Violations::of(
                 "blob.size_bytes",
                 format!("must be 1 byte to {} GiB", MAX_IMAGE_BYTES >> 30),
             ));
@@ -45,7 +39,7 @@ impl v1::BlobOffset {
     pub fn into_parts(self) -> Result<(ImageBlob, u64), Violations> {
         let blob = ImageBlob::try_from(self.blob.unwrap_or_default())?;
         if self.offset > blob.size {
-            return Err(violation("offset", "is beyond the end of the blob"));
+            return Err(Violations::of("offset", "is beyond the end of the blob"));
         }
         Ok((blob, self.offset))
     }
@@ -66,7 +60,10 @@ impl TryFrom<v1::ImageManifest> for ImageManifest {
 
     fn try_from(wire: v1::ImageManifest) -> Result<Self, Violations> {
         let manifest = Self {
-            config: wire.config.ok_or_else(|| violation("manifest.config", "is required"))?.try_into()?,
+            config: wire
+                .config
+                .ok_or_else(|| Violations::of("manifest.config", "is required"))?
+                .try_into()?,
             layers: wire.layers.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             platform: wire.platform,
         };

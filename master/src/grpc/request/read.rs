@@ -46,14 +46,11 @@ pub fn complete_state(
                 Ok(store.snapshot())
             }
             Ok(Consistency::Stale) => Ok(store.snapshot()),
-            Err(unknown) => {
-                let mut found = Violations::default();
-                found.add(
-                    "consistency",
-                    format!("{unknown}: use CONSISTENCY_LINEARIZABLE or CONSISTENCY_STALE"),
-                );
-                Err(found.into())
-            }
+            Err(unknown) => Err(Violations::of(
+                "consistency",
+                format!("{unknown}: use CONSISTENCY_LINEARIZABLE or CONSISTENCY_STALE"),
+            )
+            .into()),
         }
     })
 }

@@ -5,9 +5,7 @@
 
 use std::sync::Arc;
 
-use skein_common::{
-    FieldViolation, Revision, ServiceId, Violations, cluster::ClusterConfig, service::ServiceSpec,
-};
+use skein_common::{Revision, ServiceId, Violations, cluster::ClusterConfig, service::ServiceSpec};
 use skein_master_state::{ClusterState, CommandKind, FeatureLevel, Rejection, command::ObjectKind};
 use skein_proto::v1;
 
@@ -30,12 +28,7 @@ pub(in crate::grpc) fn check_rules_are_kept(
     let description = "the update would remove auth and allow_from from all routes: upgrade the client, or, \
                        if that is intended, deploy the stack, list routes in update_mask, or give ApplyService \
                        an etag and empty rules";
-    Err(Rejection::Invalid {
-        violations: vec![FieldViolation {
-            field: "spec.routes".to_owned(),
-            description: description.to_owned(),
-        }],
-    })
+    Err(Rejection::Invalid { violations: Violations::of("spec.routes", description).0 })
 }
 
 /// A client without an etag may never have seen the rules that another user has added.

@@ -50,10 +50,7 @@ pub struct RequestValidator {
 impl RequestValidator {
     /// Returns the spec if it is present and valid.
     pub fn spec(&mut self, wire: Option<v1::ServiceSpec>) -> Option<Arc<ServiceSpec>> {
-        let Some(wire) = wire else {
-            self.found.add("spec", "is required");
-            return None;
-        };
+        let wire = self.required("spec", wire)?;
         let bytes = wire.encoded_len();
         if bytes > MAX_SPEC_BYTES {
             self.found.add(
@@ -62,13 +59,7 @@ impl RequestValidator {
             );
             return None;
         }
-        match ServiceSpec::try_from(wire) {
-            Ok(spec) => Some(Arc::new(spec)),
-            Err(violations) => {
-                self.found.0.extend(violations.0);
-                None
-            }
-        }
+        ServiceSpec::try_from(wire).map(Arc::new).map_err(|found| self.extend(found)).ok()
     }
 
     /// Returns the settings if they are valid.

@@ -142,9 +142,7 @@ impl<K: PageKey> PageRequest<K> {
 }
 
 fn refused(reason: &str) -> Violations {
-    let mut found = Violations::default();
-    found.add("page_token", format!("{reason}; start over without a token"));
-    found
+    Violations::of("page_token", format!("{reason}; start over without a token"))
 }
 
 fn decode_token<K: PageKey>(token: &str) -> Option<(K, u32)> {
