@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::fs::statvfs;
 use skein_agent_core::image::cleanup::PulledImages;
 use skein_common::image::with_tag;
@@ -78,7 +78,7 @@ impl PulledImageTracker {
         if let Ok(Some(id)) = runtime.image_id(name).await
             && before.as_deref() != Some(&id)
         {
-            self.lock().record_pull(&id, &with_tag(name), now());
+            self.0.lock().record_pull(&id, &with_tag(name), now());
         }
         Ok(())
     }
@@ -92,15 +92,11 @@ impl PulledImageTracker {
         let Some(origin) = runtime.image_origin(name).await? else { return Ok(None) };
         let id = runtime.image_id(name).await?.unwrap_or_default();
         let digest = runtime.image_digest(name).await?.unwrap_or_else(|| id.clone());
-        let pulled = self.lock();
+        let pulled = self.0.lock();
         let was_pulled = pulled.ids_of(name).any(|other| other == id);
         let is_own = origin == ImageOrigin::Local && !was_pulled;
         let has_other_version = !was_pulled && pulled.ids_of(name).next().is_some();
         Ok(Some(TaggedImage { is_own, digest, has_other_version }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PulledImages> {
-        self.0.lock()
     }
 }
 

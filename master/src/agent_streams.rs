@@ -15,7 +15,7 @@ pub mod port;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_common::NodeId;
 use tokio::{
     sync::oneshot,
@@ -64,10 +64,6 @@ impl<S> AgentStreams<S> {
         Self { what, sessions, tasks, awaited: Mutex::default() }
     }
 
-    fn awaited(&self) -> MutexGuard<'_, HashMap<String, (NodeId, oneshot::Sender<S>)>> {
-        self.awaited.lock()
-    }
-
     /// Requests a stream from the node's agent. `ask` puts the request with this id in the session's inbox, and returns
     /// whether it fit.
     ///
@@ -81,7 +77,7 @@ impl<S> AgentStreams<S> {
         let session = node.and_then(|node| self.sessions.of(node)).ok_or(StreamOpenError::NotConnected)?;
         let id = format!("{:016x}", rand::random::<u64>());
         let (sender, opened) = oneshot::channel();
-        self.awaited().insert(id.clone(), (session.node, sender));
+        self.awaited.lock().insert(id.clone(), (session.node, sender));
         let stream = AwaitedStream { streams: self.clone(), id: id.clone(), opened };
         if ask(&session, id) { Ok(stream) } else { Err(StreamOpenError::TooMany { what: self.what }) }
     }
@@ -124,7 +120,7 @@ impl<S> AgentStreams<S> {
     /// When no call waits for a stream with this id from the calling node.
     pub fn deliver(&self, id: &str, stream: S) -> Result<(), SessionError> {
         let unknown = || SessionError::UnknownStream { what: self.what, id: id.to_owned() };
-        let mut awaited = self.awaited();
+        let mut awaited = self.awaited.lock();
         let (node, _) = awaited.get(id).ok_or_else(unknown)?;
         // Only the node that received the request may open the stream.
         if current_call::node().is_some_and(|caller| caller != *node) {
@@ -159,7 +155,7 @@ impl<S> AwaitedStream<S> {
 
 impl<S> Drop for AwaitedStream<S> {
     fn drop(&mut self) {
-        self.streams.awaited().remove(&self.id);
+        self.streams.awaited.lock().remove(&self.id);
     }
 }
 
@@ -254,6 +250,6 @@ mod tests {
         assert_eq!(refused.to_string(), "has too many concurrent numbers");
         let stranger = streams.request(Some(NodeId::from_random(2)), |_, _| true).unwrap_err();
         assert_eq!(stranger, StreamOpenError::NotConnected);
-        assert!(streams.awaited().is_empty());
+        assert!(streams.awaited.lock().is_empty());
     }
 }

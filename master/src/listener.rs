@@ -20,7 +20,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustls::server::Acceptor;
 use skein_common::access::Digest;
 use skein_security::issue_certificates::key_digest;
@@ -150,12 +150,8 @@ struct UnfinishedHandshake {
 }
 
 impl HandshakeLimiter {
-    fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.0.lock()
-    }
-
     fn begin(&self, client: IpAddr) -> Option<UnfinishedHandshake> {
-        let mut unfinished = self.lock();
+        let mut unfinished = self.0.lock();
         let own = unfinished.entry(client).or_default();
         if *own >= HANDSHAKES {
             return None;
@@ -167,7 +163,7 @@ impl HandshakeLimiter {
 
 impl Drop for UnfinishedHandshake {
     fn drop(&mut self) {
-        let mut unfinished = self.handshakes.lock();
+        let mut unfinished = self.handshakes.0.lock();
         if let Some(own) = unfinished.get_mut(&self.client) {
             *own -= 1;
             if *own == 0 {
@@ -438,6 +434,6 @@ mod tests {
         turns.pop();
         assert!(handshakes.begin(client(1)).is_some());
         turns.clear();
-        assert!(handshakes.lock().is_empty());
+        assert!(handshakes.0.lock().is_empty());
     }
 }

@@ -10,7 +10,7 @@ mod http;
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_agent_core::{
     EarlyCheck, EarlyFinding, EarlyResult, ProbeOutcome, ProbeResult, ProbeRun, RuntimeError, listening,
 };
@@ -122,13 +122,13 @@ impl Prober {
 
     async fn run_exec_probe(&self, probe: &Probe, run: &ProbeRun, words: &[String]) -> ProbeOutcome {
         let key = (run.instance, run.kind);
-        let known = self.hanging().get(&key).cloned();
+        let known = self.shared.hanging.lock().get(&key).cloned();
         if let Some((_, exec)) = known.filter(|(container, _)| *container == run.container) {
             match self.runtime.exec_runs(&exec).await {
                 Ok(true) => {
                     return ProbeOutcome::Failed("the previous probe command is still running".to_owned());
                 }
-                Ok(false) => drop(self.hanging().remove(&key)),
+                Ok(false) => drop(self.shared.hanging.lock().remove(&key)),
                 Err(_) => return ProbeOutcome::Unknown,
             }
         }
@@ -148,7 +148,7 @@ impl Prober {
                 // This requires permission to signal the process. Without it, the next check finds the command still
                 // running.
                 let _ended = time::timeout(END_LIMIT, self.runtime.end_exec(&exec)).await;
-                self.hanging().insert(key, (run.container.clone(), exec));
+                self.shared.hanging.lock().insert(key, (run.container.clone(), exec));
                 ProbeOutcome::Failed(format!("timed out after {:?}", probe.timeout))
             }
         }
@@ -156,11 +156,7 @@ impl Prober {
 
     /// Forgets an instance that has been removed from the node.
     pub(crate) fn forget(&self, instance: InstanceId) {
-        self.hanging().retain(|(hanging, _), _| *hanging != instance);
-    }
-
-    fn hanging(&self) -> MutexGuard<'_, HungExecProbes> {
-        self.shared.hanging.lock()
+        self.shared.hanging.lock().retain(|(hanging, _), _| *hanging != instance);
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_common::metric::load::LatencyHistogram;
 use skein_master_metrics::catalogue::DurationSummary;
 use skein_master_state::command::Actor;
@@ -43,12 +43,8 @@ impl DurationStats {
 }
 
 impl Meter {
-    fn lock(&self) -> MutexGuard<'_, DurationStats> {
-        self.0.lock()
-    }
-
     pub fn record(&self, duration: Duration) {
-        let mut durations = self.lock();
+        let mut durations = self.0.lock();
         durations.turn();
         durations.count += 1;
         durations.seconds += duration.as_secs_f64();
@@ -57,7 +53,7 @@ impl Meter {
 
     #[must_use]
     pub fn read(&self) -> DurationSummary {
-        let mut durations = self.lock();
+        let mut durations = self.0.lock();
         durations.turn();
         let mut lately = durations.before.clone();
         lately.merge(&durations.lately);
@@ -70,10 +66,6 @@ impl Meter {
 pub struct CommandMeter(Mutex<Vec<(String, [u64; 2])>>);
 
 impl CommandMeter {
-    fn lock(&self) -> MutexGuard<'_, Vec<(String, [u64; 2])>> {
-        self.0.lock()
-    }
-
     /// There are few actors: users, agents, and the leader's controllers by name.
     pub fn count(&self, actor: &Actor, accepted: bool) {
         let name = match actor {
@@ -81,7 +73,7 @@ impl CommandMeter {
             Actor::Agent(_) => "agent",
             Actor::Controller(name) => name,
         };
-        let mut counts = self.lock();
+        let mut counts = self.0.lock();
         let at = counts.iter().position(|(known, _)| known == name).unwrap_or_else(|| {
             counts.push((name.to_owned(), [0; 2]));
             counts.len() - 1
@@ -93,7 +85,7 @@ impl CommandMeter {
 
     #[must_use]
     pub fn read(&self) -> BTreeMap<(String, bool), u64> {
-        let counts = self.lock();
+        let counts = self.0.lock();
         let each = counts.iter().flat_map(|(name, [rejected, accepted])| {
             [((name.clone(), false), *rejected), ((name.clone(), true), *accepted)]
         });

@@ -4,7 +4,7 @@ mod maintenance;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_common::{
     NodeId,
     node::{Availability, Liveness, Node},
@@ -189,12 +189,8 @@ struct NodeTopic {
 
 impl NodeTopic {
     fn show(&self, state: &ClusterState, node: &Node) -> v1::Node {
-        self.told().insert(node.id, state.occupancy(node.id));
+        self.told.lock().insert(node.id, state.occupancy(node.id));
         view::node(state, node)
-    }
-
-    fn told(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeOccupancy>> {
-        self.told.lock()
     }
 }
 
@@ -209,7 +205,7 @@ impl Topic for NodeTopic {
         let change = |node: &Node, deleted: bool| {
             let shown = Some(self.show(state, node));
             if deleted {
-                self.told().remove(&node.id);
+                self.told.lock().remove(&node.id);
             }
             v1::NodeChange { r#type: change_type(deleted), node: shown }
         };
@@ -223,7 +219,7 @@ impl Topic for NodeTopic {
             _ => None,
         });
         for node in hosts {
-            let told = self.told().get(&node.id).copied();
+            let told = self.told.lock().get(&node.id).copied();
             if told != Some(state.occupancy(node.id)) {
                 changes.push(change(node, false));
             }

@@ -63,25 +63,21 @@ impl MetricHistory {
         self.recorded.subscribe()
     }
 
-    fn began(&self) -> MutexGuard<'_, (ClockAnchor, Duration)> {
-        self.began.lock()
-    }
-
     /// How long the history has been recording. While it is short, alerts draw no conclusions from missing samples.
     #[must_use]
     pub fn recording_for(&self) -> Duration {
-        self.began().0.elapsed()
+        self.began.lock().0.elapsed()
     }
 
     /// The size of a recent jump of the wall clock, or zero.
     pub fn clock_set(&self) -> Duration {
-        let (beginning, by) = *self.began();
+        let (beginning, by) = *self.began.lock();
         if beginning.elapsed() < TELL_CLOCK_SET { by } else { Duration::ZERO }
     }
 
     /// Resets the history if the wall clock has jumped, because timestamps across the jump are not comparable.
     fn reset_on_clock_jump(&self) {
-        let mut began = self.began();
+        let mut began = self.began.lock();
         if let Some(by) = began.0.clock_set() {
             *began = (ClockAnchor::now(), by);
             *self.lock() = SeriesStore::default();
@@ -100,19 +96,15 @@ impl MetricHistory {
         let first = *self.first.get_or_init(|| now);
         self.lock().record(now, samples);
         if first < now {
-            let past = std::mem::take(&mut *self.past());
+            let past = std::mem::take(&mut *self.past.lock());
             past.record(&store.snapshot(), first, |at, samples| self.lock().record(at, samples));
         }
         self.recorded.send_replace(now);
     }
 
-    fn past(&self) -> MutexGuard<'_, Backfill> {
-        self.past.lock()
-    }
-
     /// Stores what a node measured before this master became the leader.
     pub fn add_backfill(&self, node: NodeId, host: HostUsage, instances: Vec<InstanceUsage>) {
-        self.past().take(node, host, instances);
+        self.past.lock().take(node, host, instances);
     }
 
     pub fn counters(&self) -> InstanceCounters {

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_common::{
     NodeId, ServiceId,
     metric::load::{LoadReport, ServiceLoad},
@@ -38,10 +38,6 @@ pub struct LoadStore {
 type NodeLoadReports = VecDeque<Arc<LoadReport>>;
 
 impl LoadStore {
-    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, NodeLoadReports>> {
-        self.nodes.lock()
-    }
-
     pub(crate) fn take_unjudged(&self) -> Vec<Arc<LoadReport>> {
         std::mem::take(&mut *self.unjudged.lock())
     }
@@ -55,7 +51,7 @@ impl LoadStore {
             self.reported.notify_one();
         }
         drop(unjudged);
-        let mut nodes = self.lock();
+        let mut nodes = self.nodes.lock();
         let reports = nodes.entry(node).or_default();
         reports.push_back(report.clone());
         let kept = within(reports, KEEP).count().min(REPORTS_MAX);
@@ -65,7 +61,7 @@ impl LoadStore {
 
     /// Drops the node's reports, because its session has closed.
     pub fn forget(&self, node: NodeId) {
-        self.lock().remove(&node);
+        self.nodes.lock().remove(&node);
     }
 
     /// Sums the load of a service over the last `window` (at least one report, at most [`KEEP`]), for one port or for
@@ -100,7 +96,7 @@ impl LoadStore {
     /// Returns the reports of the last `window`, by node, oldest first.
     #[must_use]
     pub fn recent(&self, window: Duration) -> Vec<(NodeId, Vec<Arc<LoadReport>>)> {
-        let nodes = self.lock();
+        let nodes = self.nodes.lock();
         let mut recent: Vec<_> = nodes
             .iter()
             .map(|(node, reports)| {
@@ -164,7 +160,7 @@ mod tests {
         for _ in 0..1_000 {
             store.record(node, report(0, 1));
         }
-        assert_eq!(store.lock()[&node].len(), REPORTS_MAX);
+        assert_eq!(store.nodes.lock()[&node].len(), REPORTS_MAX);
         store.forget(node);
         assert_eq!(store.service(ServiceId::from_random(1), None, KEEP).nodes, 0);
     }

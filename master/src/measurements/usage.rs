@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_common::{
     InstanceId, NodeId, ServiceId,
     metric::usage::{HostUsage, InstanceUsage},
@@ -30,13 +30,9 @@ struct NodeSamples {
 pub struct UsageStore(Mutex<HashMap<NodeId, NodeSamples>>);
 
 impl UsageStore {
-    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, NodeSamples>> {
-        self.0.lock()
-    }
-
     /// Stores the samples of one heartbeat.
     pub fn record(&self, node: NodeId, host: Option<HostUsage>, instances: Vec<InstanceUsage>) {
-        let mut nodes = self.lock();
+        let mut nodes = self.0.lock();
         let samples = nodes.entry(node).or_default();
         samples.host = host.or(samples.host);
         let Some(newest) = instances.iter().map(|usage| usage.at).max() else { return };
@@ -46,19 +42,19 @@ impl UsageStore {
 
     /// Drops the node's samples, because its session has closed.
     pub fn forget(&self, node: NodeId) {
-        self.lock().remove(&node);
+        self.0.lock().remove(&node);
     }
 
     /// The latest sample of every node that has one, unchanged.
     #[must_use]
     pub fn hosts(&self) -> BTreeMap<NodeId, HostUsage> {
-        self.lock().iter().filter_map(|(node, samples)| Some((*node, samples.host?))).collect()
+        self.0.lock().iter().filter_map(|(node, samples)| Some((*node, samples.host?))).collect()
     }
 
     /// The latest sample of every container that has one, unchanged.
     #[must_use]
     pub fn containers(&self) -> BTreeMap<InstanceId, InstanceUsage> {
-        let nodes = self.lock();
+        let nodes = self.0.lock();
         let all = nodes.values().flat_map(|samples| &samples.instances);
         all.map(|(instance, usage)| (*instance, *usage)).collect()
     }
@@ -66,7 +62,7 @@ impl UsageStore {
     /// The latest sample of an instance.
     #[must_use]
     pub fn newest(&self, node: NodeId, instance: InstanceId) -> Option<InstanceUsage> {
-        self.lock().get(&node)?.instances.get(&instance).copied()
+        self.0.lock().get(&node)?.instances.get(&instance).copied()
     }
 
     /// How busy each node is, in thousandths of the scarcer of CPU and memory.
@@ -76,7 +72,7 @@ impl UsageStore {
             let value = u128::from(part) * 1_000 / u128::from(whole.max(1));
             u16::try_from(value.min(1_000)).unwrap_or(1_000)
         };
-        let nodes = self.lock();
+        let nodes = self.0.lock();
         let sampled = nodes.iter().filter_map(|(node, samples)| Some((*node, samples.host?)));
         sampled
             .map(|(node, host)| {
@@ -89,7 +85,7 @@ impl UsageStore {
     /// The latest sample of every node that has one, in id order.
     #[must_use]
     pub fn nodes(&self, state: &ClusterState) -> Vec<v1::NodeUsage> {
-        let nodes = self.lock();
+        let nodes = self.0.lock();
         let sampled = state.nodes().filter_map(|node| {
             let usage = nodes.get(&node.id)?.host?;
             Some(v1::NodeUsage {
@@ -104,7 +100,7 @@ impl UsageStore {
     /// The latest sample of every running instance that has one, for all services or for one.
     #[must_use]
     pub fn instances(&self, state: &ClusterState, service: Option<ServiceId>) -> Vec<v1::InstanceUsage> {
-        let nodes = self.lock();
+        let nodes = self.0.lock();
         let sampled = nodes.values().flat_map(|samples| samples.instances.values()).filter(|usage| {
             state.instance(usage.instance).is_some_and(|instance| {
                 instance.observed.progress.phase.is_running()
@@ -133,11 +129,11 @@ mod tests {
         let host = HostUsage { cpu_millis: 7, ..HostUsage::default() };
         store.record(node, Some(host), vec![usage(1, 0), usage(2, 50_000)]);
         store.record(node, None, Vec::new());
-        assert_eq!(store.lock()[&node].host, Some(host));
-        assert_eq!(store.lock()[&node].instances.len(), 2);
+        assert_eq!(store.0.lock()[&node].host, Some(host));
+        assert_eq!(store.0.lock()[&node].instances.len(), 2);
         store.record(node, None, vec![usage(2, 61_000)]);
-        assert_eq!(store.lock()[&node].instances.len(), 1);
+        assert_eq!(store.0.lock()[&node].instances.len(), 1);
         store.forget(node);
-        assert!(store.lock().is_empty());
+        assert!(store.0.lock().is_empty());
     }
 }

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_common::{
     InstanceId, NodeId,
     exposure::Exposure,
@@ -40,28 +40,25 @@ struct HeldByNode {
 }
 
 impl HeldInstances {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, HeldByNode>> {
-        self.0.lock()
-    }
-
     /// Records the start of a session. `reports` covers all of the agent's instances.
     pub fn begin(&self, node: NodeId, reports: &[InstanceReport]) {
         let mut held = HeldInstanceMap::new();
         update(&mut held, node, reports);
-        self.lock()
+        self.0
+            .lock()
             .insert(node, HeldByNode { held, since: Instant::now(), is_complete: false, served: None });
     }
 
     /// Records changes that the agent reports.
     pub fn report(&self, node: NodeId, reports: &[InstanceReport]) {
-        if let Some(known) = self.lock().get_mut(&node) {
+        if let Some(known) = self.0.lock().get_mut(&node) {
             update(&mut known.held, node, reports);
         }
     }
 
     /// Records the routes and ports that the node's balancer serves.
     pub fn serves(&self, node: NodeId, served: Exposure) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let same =
             all.values().filter_map(|known| known.served.as_ref()).find(|other| ***other == served).cloned();
         if let Some(known) = all.get_mut(&node) {
@@ -72,7 +69,7 @@ impl HeldInstances {
     /// The distinct sets of routes and ports that nodes serve.
     #[must_use]
     pub fn served(&self) -> Vec<Arc<Exposure>> {
-        let mut served: Vec<_> = self.lock().values().filter_map(|known| known.served.clone()).collect();
+        let mut served: Vec<_> = self.0.lock().values().filter_map(|known| known.served.clone()).collect();
         served.sort_by_key(Arc::as_ptr);
         served.dedup_by(|one, other| Arc::ptr_eq(one, other));
         served
@@ -80,7 +77,7 @@ impl HeldInstances {
 
     /// Records the agent's current assignments.
     pub fn assigned(&self, node: NodeId, assignments: Vec<Assignment>) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let Some(known) = all.get_mut(&node) else { return };
         known.is_complete = true;
         for assignment in assignments {
@@ -92,7 +89,7 @@ impl HeldInstances {
 
     /// Removes the node's entry after the recovery has finished, and returns its last reports.
     pub fn end(&self, node: NodeId) -> Vec<InstanceReport> {
-        let held = self.lock().remove(&node).map(|known| known.held).unwrap_or_default();
+        let held = self.0.lock().remove(&node).map(|known| known.held).unwrap_or_default();
         let report = |one: HeldInstance| InstanceReport {
             instance: one.id,
             news: ReportedStatus::Observed(one.observed),
@@ -103,7 +100,7 @@ impl HeldInstances {
     /// The nodes that have had a session, and all of their instances.
     #[must_use]
     pub fn all(&self) -> (BTreeSet<NodeId>, Vec<HeldInstance>) {
-        let all = self.lock();
+        let all = self.0.lock();
         (all.keys().copied().collect(), all.values().flat_map(|known| known.held.values()).cloned().collect())
     }
 
@@ -113,7 +110,7 @@ impl HeldInstances {
         let is_complete = |known: &HeldByNode| {
             known.is_complete || now.saturating_duration_since(known.since) >= ASSIGNMENTS_WITHIN
         };
-        self.lock().iter().filter(|(_, known)| is_complete(known)).map(|(node, _)| *node).collect()
+        self.0.lock().iter().filter(|(_, known)| is_complete(known)).map(|(node, _)| *node).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_common::{NodeId, SessionId};
 use skein_master_leader::{dispatch::SessionNews, session::PendingNews};
 use skein_proto::v1::{StartExec, StartImageTasks, StartLogs, StartVolumeTask};
@@ -110,11 +110,7 @@ impl SessionRegistry {
     /// Nodes that have a session.
     #[must_use]
     pub fn nodes(&self) -> BTreeSet<NodeId> {
-        self.lock().keys().copied().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Mailbox>>> {
-        self.0.lock()
+        self.0.lock().keys().copied().collect()
     }
 
     /// Registers the node's session. The previous session is notified that it was replaced.
@@ -122,7 +118,7 @@ impl SessionRegistry {
     /// # Errors
     /// When a later incarnation of the agent has a session.
     pub fn enter(&self, mailbox: Arc<Mailbox>) -> Result<(), SessionError> {
-        let mut sessions = self.lock();
+        let mut sessions = self.0.lock();
         if let Some(before) = sessions.get(&mailbox.node) {
             if before.incarnation > mailbox.incarnation {
                 let (theirs, known) = (mailbox.incarnation, before.incarnation);
@@ -136,7 +132,7 @@ impl SessionRegistry {
 
     /// Removes the session. Returns whether it was still the node's current session.
     pub fn leave(&self, mailbox: &Arc<Mailbox>) -> bool {
-        let mut sessions = self.lock();
+        let mut sessions = self.0.lock();
         let is_current = sessions.get(&mailbox.node).is_some_and(|current| Arc::ptr_eq(current, mailbox));
         if is_current {
             sessions.remove(&mailbox.node);
@@ -147,7 +143,7 @@ impl SessionRegistry {
     /// The node's session.
     #[must_use]
     pub fn of(&self, node: NodeId) -> Option<Arc<Mailbox>> {
-        self.lock().get(&node).cloned()
+        self.0.lock().get(&node).cloned()
     }
 
     /// `None` = all nodes.
@@ -155,7 +151,7 @@ impl SessionRegistry {
         let notify = |mailbox: &Arc<Mailbox>| mailbox.put(|inbox| inbox.news.add(news));
         match node {
             Some(node) => self.of(node).iter().for_each(notify),
-            None => self.lock().values().for_each(notify),
+            None => self.0.lock().values().for_each(notify),
         }
     }
 
@@ -168,7 +164,7 @@ impl SessionRegistry {
 
     #[must_use]
     pub fn len(&self) -> usize {
-        self.lock().len()
+        self.0.lock().len()
     }
 
     #[must_use]

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_agent_core::{EndpointTable, UpdateOutcome};
 use skein_common::{
     InstanceId, ServiceId,
@@ -54,24 +54,20 @@ impl EndpointSnapshot {
 }
 
 impl EndpointFeed {
-    fn lock(&self) -> MutexGuard<'_, EndpointFeedState> {
-        self.newest.lock()
-    }
-
     pub(super) fn applied(&self) -> watch::Receiver<AppliedEndpoints> {
         self.applied.subscribe()
     }
 
     /// After this call, generations of earlier sessions no longer count as applied.
     pub(super) fn begin_session(&self) {
-        let mut newest = self.lock();
+        let mut newest = self.newest.lock();
         newest.table.begin_session();
         newest.session += 1;
         self.applied.send_if_modified(|applied| std::mem::take(&mut applied.generation) != 0);
     }
 
     pub(super) fn apply(&self, update: EndpointsUpdate) -> UpdateOutcome {
-        let mut newest = self.lock();
+        let mut newest = self.newest.lock();
         let (is_everything, refused) = (update.from.is_none(), update.refused.clone());
         let told: Vec<ServiceId> = update.services.iter().map(|service| service.service).collect();
         let verdict = newest.table.apply(update);
@@ -88,13 +84,13 @@ impl EndpointFeed {
     }
 
     pub(super) fn newest(&self) -> EndpointSnapshot {
-        let newest = self.lock();
+        let newest = self.newest.lock();
         EndpointSnapshot { table: newest.table.clone(), session: newest.session }
     }
 
     /// Reports that new requests use this table, and that these removed instances still have requests in flight.
     pub(super) fn publish(&self, snapshot: &EndpointSnapshot, busy: Vec<InstanceId>) {
-        let newest = self.lock();
+        let newest = self.newest.lock();
         let generation = if snapshot.session == newest.session { snapshot.table.generation() } else { 0 };
         let now = AppliedEndpoints { generation, busy };
         self.applied.send_if_modified(|known| {

@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_common::{
     ServiceId, Timestamp,
     metric::load::{FrontLoad, LoadReport, PortLoad},
@@ -87,25 +87,21 @@ impl LoadMeter {
     /// Whether a request is waiting for an instance.
     #[must_use]
     pub fn has_waiting_requests(&self) -> bool {
-        self.lock().ports.values().any(|port| port.load().waiting > 0)
+        self.metered.lock().ports.values().any(|port| port.load().waiting > 0)
     }
 
     /// Whether the requests to one of these services have jumped. Call this at a fixed interval.
     #[must_use]
     pub fn has_demand_jumped(&self, services: &BTreeSet<ServiceId>) -> bool {
-        let metered = self.lock();
+        let metered = self.metered.lock();
         let watched = metered.ports.iter().filter(|(((service, ..), _), _)| services.contains(service));
         // Every port must update its averages.
         watched.fold(false, |any, (_, port)| any | port.has_demand_jumped())
     }
 
-    fn lock(&self) -> MutexGuard<'_, LoadMeterState> {
-        self.metered.lock()
-    }
-
     /// Replaces the set of ports that are measured.
     pub(crate) fn serve(&self, ports: BTreeMap<MeteredPort, Arc<ServicePort>>) {
-        let mut metered = self.lock();
+        let mut metered = self.metered.lock();
         let before = std::mem::replace(&mut metered.ports, ports);
         let (mut gone, is_new) = (Vec::new(), |key: &MeteredPort, port: &Arc<ServicePort>| {
             metered.ports.get(key).is_none_or(|now| !Arc::ptr_eq(now, port))
@@ -120,7 +116,7 @@ impl LoadMeter {
     #[must_use]
     pub fn read(&self) -> Vec<MeasuredPort> {
         let ports: Vec<(MeteredPort, Arc<ServicePort>)> =
-            self.lock().ports.iter().map(|(key, port)| (*key, Arc::clone(port))).collect();
+            self.metered.lock().ports.iter().map(|(key, port)| (*key, Arc::clone(port))).collect();
         let measured =
             ports.into_iter().map(|(((_, container_port, published), protocol), port)| MeasuredPort {
                 name: port.name.clone(),
@@ -135,7 +131,7 @@ impl LoadMeter {
 
     /// Returns what happened since the previous report. Only one caller may use it.
     pub fn report(&self, at: Timestamp) -> LoadReport {
-        let mut metered = self.lock();
+        let mut metered = self.metered.lock();
         let now = Instant::now();
         let interval = now.duration_since(std::mem::replace(&mut metered.reported, now));
         let gone = std::mem::take(&mut metered.gone);

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Maximum number of clients of one port on one node. They take about 4 MB.
 const CLIENTS_MAX: usize = 65_536;
@@ -27,20 +27,16 @@ struct AffinityTable {
 }
 
 impl ClientAffinity {
-    fn lock(&self) -> MutexGuard<'_, AffinityTable> {
-        self.0.lock()
-    }
-
     /// Returns the endpoint that this client was connected to within `time`.
     pub(crate) fn previous_endpoint(&self, client: IpAddr, time: Duration, now: Instant) -> Option<u64> {
-        let table = self.lock();
+        let table = self.0.lock();
         let (mark, at) = table.known.get(&client.to_canonical())?;
         (now.duration_since(*at) <= time).then_some(*mark)
     }
 
     /// Remembers the endpoint that the client is connected to now.
     pub(crate) fn remember_endpoint(&self, client: IpAddr, mark: u64, time: Duration, now: Instant) {
-        let mut table = self.lock();
+        let mut table = self.0.lock();
         let client = client.to_canonical();
         let is_full = table.known.len() >= CLIENTS_MAX && !table.known.contains_key(&client);
         if is_full && table.forgot.is_none_or(|at| now.duration_since(at) >= FORGET_EVERY) {
@@ -72,11 +68,11 @@ mod tests {
         for number in 2..=70_000 {
             clients.remember_endpoint(client(number), 8, time, at(30));
         }
-        assert_eq!(clients.lock().known.len(), CLIENTS_MAX);
+        assert_eq!(clients.0.lock().known.len(), CLIENTS_MAX);
         assert_eq!(clients.previous_endpoint(client(70_000), time, at(30)), None, "no room");
         clients.remember_endpoint(client(70_000), 9, time, at(100));
         assert_eq!(
-            (clients.previous_endpoint(client(70_000), time, at(100)), clients.lock().known.len()),
+            (clients.previous_endpoint(client(70_000), time, at(100)), clients.0.lock().known.len()),
             (Some(9), 1)
         );
     }

@@ -167,7 +167,7 @@ impl EngineConnection {
 
     /// Returns the client, after negotiating an API version with the currently running engine.
     pub async fn docker(&self) -> Result<Docker, CallError> {
-        if let Some(docker) = self.lock().as_ref() {
+        if let Some(docker) = self.agreed.lock().as_ref() {
             return Ok(docker.clone());
         }
         let docker = self.dial()?.negotiate_version().await?;
@@ -181,13 +181,13 @@ impl EngineConnection {
         if matches!(self.host, DockerEndpoint::Unix(_)) {
             bridge::check();
         }
-        *self.lock() = Some(docker.clone());
+        *self.agreed.lock() = Some(docker.clone());
         Ok(docker)
     }
 
     /// The engine may have been replaced by another version, so the next call negotiates again.
     pub fn reset_negotiated_version(&self) {
-        *self.lock() = None;
+        *self.agreed.lock() = None;
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -227,10 +227,6 @@ impl EngineConnection {
             }
         };
         docker.map_err(CallError::from)
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<Docker>> {
-        self.agreed.lock()
     }
 }
 

@@ -19,7 +19,7 @@ use std::{
 
 use bollard::{models::EventMessage, query_parameters::EventsOptions};
 use futures_util::StreamExt;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_agent_core::{Interruption, interruption::ExitEvidence};
 use skein_common::{Timestamp, signal::Signal};
 use tokio::time;
@@ -57,22 +57,18 @@ enum CachedExitCause {
 impl ExitCauseCache {
     /// Records that the agent is about to stop this container.
     pub(super) fn record_agent_stop(&self, id: &str) {
-        self.lock().insert(id.to_owned(), CachedExitCause::Ours);
+        self.causes.lock().insert(id.to_owned(), CachedExitCause::Ours);
     }
 
     /// Call it before the container starts again.
     pub(super) fn forget(&self, id: &str) {
-        self.lock().remove(id);
+        self.causes.lock().remove(id);
     }
 
     /// Forgets all containers except these.
     pub(super) fn keep<'a>(&self, ids: impl Iterator<Item = &'a str>) {
         let ids: HashSet<&str> = ids.collect();
-        self.lock().retain(|id, _| ids.contains(id.as_str()));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, CachedExitCause>> {
-        self.causes.lock()
+        self.causes.lock().retain(|id, _| ids.contains(id.as_str()));
     }
 }
 

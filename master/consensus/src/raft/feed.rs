@@ -8,7 +8,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skein_common::Revision;
 use skein_master_state::StateChange;
 use tokio::sync::watch;
@@ -87,13 +87,9 @@ impl FeedSource {
         Self(Arc::new(Mutex::new(Ring { limits: (batches, bytes), ..Ring::default() })))
     }
 
-    fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.0.lock()
-    }
-
     /// Adds batches, each with the size of its command.
     pub fn push(&self, batches: Vec<(ChangeBatch, usize)>) {
-        let mut ring = self.ring();
+        let mut ring = self.0.lock();
         for (batch, command_bytes) in batches {
             let weight = command_bytes + CHANGE_WEIGHT * (batch.changes.len() + 1);
             ring.bytes += weight;
@@ -109,14 +105,14 @@ impl FeedSource {
     /// The changes of the command at this revision; `None` when it changed nothing or is no longer kept.
     #[must_use]
     pub fn at(&self, revision: Revision) -> Option<Arc<ChangeBatch>> {
-        let ring = self.ring();
+        let ring = self.0.lock();
         let position = ring.batches.binary_search_by_key(&revision, |kept| kept.revision).ok()?;
         Some(ring.batches[position].batch.clone())
     }
 
     /// Drops all batches, because the state at `floor` came from a snapshot.
     pub fn reset(&self, floor: Revision) {
-        let mut ring = self.ring();
+        let mut ring = self.0.lock();
         ring.batches.clear();
         ring.bytes = 0;
         ring.floor = floor;
@@ -125,7 +121,7 @@ impl FeedSource {
     /// Drops all batches and closes all feeds, because the state at `floor` had diverged and was replaced.
     pub fn replace(&self, floor: Revision) {
         self.reset(floor);
-        self.ring().replaced += 1;
+        self.0.lock().replaced += 1;
     }
 
     /// Follows the changes after `after`, which is itself excluded.
@@ -135,7 +131,7 @@ impl FeedSource {
         applied: watch::Receiver<Revision>,
     ) -> Result<ChangeFeed, Compacted> {
         let (floor, replaced) = {
-            let ring = self.ring();
+            let ring = self.0.lock();
             (ring.floor, ring.replaced)
         };
         if after < floor {
@@ -175,7 +171,7 @@ impl ChangeFeed {
     }
 
     fn take(&mut self, applied: Revision) -> Result<Vec<Arc<ChangeBatch>>, FeedEnd> {
-        let ring = self.ring.ring();
+        let ring = self.ring.0.lock();
         if self.replaced != ring.replaced {
             return Err(FeedEnd::Replaced);
         }

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -79,17 +79,13 @@ impl DiskSpace {
 
     /// Whether new work must be rejected.
     pub(crate) fn is_full(&self) -> bool {
-        *self.lock() == DiskSpaceLevel::Full
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DiskSpaceLevel> {
-        self.space.lock()
+        *self.space.lock() == DiskSpaceLevel::Full
     }
 
     fn check(&self) -> io::Result<()> {
         let found = statvfs(&self.folder)?;
         let free = found.f_bavail.saturating_mul(found.f_frsize);
-        let before = *self.lock();
+        let before = *self.space.lock();
         let now = before.next(free);
         if now == before {
             return Ok(());
@@ -100,7 +96,7 @@ impl DiskSpace {
         } else {
             remove(&file)?;
         }
-        *self.lock() = now;
+        *self.space.lock() = now;
         match (before, now) {
             (_, DiskSpaceLevel::Full) => tracing::error!(
                 %folder,
