@@ -26,7 +26,7 @@ use skein_common::access::Digest;
 use skein_security::issue_certificates::key_digest;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, ReadBuf},
-    net::{TcpListener, TcpStream, UnixListener, UnixStream},
+    net::{TcpListener, TcpStream, UnixListener},
     sync::mpsc,
     time::{sleep, timeout},
 };
@@ -96,7 +96,7 @@ pub enum PeerKind {
 /// A connection that is ready for HTTP.
 #[derive(Debug)]
 pub struct AcceptedConnection {
-    stream: TransportStream,
+    stream: Box<dyn Transport>,
     peer: Peer,
     /// Set only for connections between masters.
     key_end: Option<KeyEnd>,
@@ -132,12 +132,10 @@ impl fmt::Debug for KeyEnd {
     }
 }
 
-#[derive(Debug)]
-enum TransportStream {
-    Tcp(TcpStream),
-    Tls(Box<TlsStream<BufReader<TcpStream>>>),
-    Unix(UnixStream),
-}
+/// A TCP, TLS or Unix stream.
+trait Transport: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Transport for S {}
 
 /// Counts each client's unfinished handshakes, so that one client cannot lock out the others.
 #[derive(Debug, Clone, Default)]
@@ -235,7 +233,7 @@ pub fn accept_local(listener: UnixListener) -> Incoming {
                 continue;
             };
             let link = AcceptedConnection {
-                stream: TransportStream::Unix(stream),
+                stream: Box::new(stream),
                 peer: peer.clone(),
                 key_end: None,
                 must_yield: false,
@@ -254,7 +252,7 @@ async fn shake_hands(
     security: &Security,
 ) -> io::Result<AcceptedConnection> {
     stream.set_nodelay(true)?;
-    let link = |stream, kind| AcceptedConnection {
+    let link = |stream: Box<dyn Transport>, kind| AcceptedConnection {
         stream,
         peer: Peer { address: Some(address), kind, account: None },
         key_end: None,
@@ -268,18 +266,16 @@ async fn shake_hands(
             let key = stream.get_ref().1.peer_certificates().and_then(|chain| key_digest(chain.first()?));
             let mut stream = Box::new(stream);
             let is_http1 = speaks_http1(&mut stream).await?;
-            Ok(AcceptedConnection { is_http1, ..link(TransportStream::Tls(stream), PeerKind::Tls { key }) })
+            Ok(AcceptedConnection { is_http1, ..link(stream, PeerKind::Tls { key }) })
         }
         PortKind::Cluster if is_tls => {
             let (stream, replaced) = accept_master_tls(stream, security).await?;
-            let link = link(TransportStream::Tls(Box::new(stream)), PeerKind::Master);
+            let link = link(Box::new(stream), PeerKind::Master);
             Ok(AcceptedConnection { key_end: Some(KeyEnd::new(replaced)), ..link })
         }
         // The API responds to plaintext clients with an error that explains what to do.
-        PortKind::Api => Ok(link(TransportStream::Tcp(stream), PeerKind::Plain)),
-        PortKind::Cluster if security.accepts_plain() => {
-            Ok(link(TransportStream::Tcp(stream), PeerKind::Plain))
-        }
+        PortKind::Api => Ok(link(Box::new(stream), PeerKind::Plain)),
+        PortKind::Cluster if security.accepts_plain() => Ok(link(Box::new(stream), PeerKind::Plain)),
         PortKind::Cluster => {
             Err(io::Error::new(io::ErrorKind::PermissionDenied, "the peer does not have the cluster key"))
         }
@@ -350,7 +346,7 @@ impl AsyncRead for AcceptedConnection {
         }
         let Self { stream, peer, must_yield, .. } = &mut *self;
         let Some(account) = peer.account.as_ref().filter(|account| account.is_anonymous()) else {
-            return stream.poll_read(context, buffer);
+            return Pin::new(stream).poll_read(context, buffer);
         };
         if std::mem::take(must_yield) {
             context.waker().wake_by_ref();
@@ -358,22 +354,12 @@ impl AsyncRead for AcceptedConnection {
         }
         ready!(account.poll_input(context));
         let mut slice = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(SLICE_BYTES)));
-        ready!(stream.poll_read(context, &mut slice))?;
+        ready!(Pin::new(stream).poll_read(context, &mut slice))?;
         let bytes = slice.filled().len();
         buffer.advance(bytes);
         account.charge_input(bytes);
         *must_yield = true;
         Poll::Ready(Ok(()))
-    }
-}
-
-impl TransportStream {
-    fn poll_read(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self {
-            Self::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
-            Self::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-            Self::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
-        }
     }
 }
 
@@ -383,27 +369,15 @@ impl AsyncWrite for AcceptedConnection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.stream {
-            TransportStream::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
-            TransportStream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-            TransportStream::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
+        Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            TransportStream::Tcp(stream) => Pin::new(stream).poll_flush(context),
-            TransportStream::Tls(stream) => Pin::new(stream).poll_flush(context),
-            TransportStream::Unix(stream) => Pin::new(stream).poll_flush(context),
-        }
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            TransportStream::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
-            TransportStream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-            TransportStream::Unix(stream) => Pin::new(stream).poll_shutdown(context),
-        }
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
 

@@ -21,11 +21,9 @@ use arc_swap::ArcSwap;
 use hyper_util::rt::TokioIo;
 use rustls::CertificateError;
 use skein_common::{Timestamp, access::Digest};
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
-};
+use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::either::Either;
 use tonic::{
     codegen::{Service, http::Uri},
     transport::{Channel, Endpoint, Error},
@@ -225,12 +223,12 @@ impl Service<Uri> for MasterConnector {
             let mut refused = io::Error::other("no TLS credentials are available for this connection");
             for TlsClient { config, name } in clients.load_full().iter() {
                 match TlsConnector::from(config.clone()).connect(name.clone(), connect().await?).await {
-                    Ok(stream) => return Ok(TokioIo::new(MasterStream::Tls(Box::new(stream)))),
+                    Ok(stream) => return Ok(TokioIo::new(Either::Right(Box::new(stream)))),
                     Err(error) => refused = error,
                 }
             }
             if falls_back.load(Ordering::Relaxed) {
-                return Ok(TokioIo::new(MasterStream::Plain(connect().await?)));
+                return Ok(TokioIo::new(Either::Left(connect().await?)));
             }
             Err(explain_certificate_error(refused))
         })
@@ -254,67 +252,9 @@ fn explain_certificate_error(refused: io::Error) -> io::Error {
     }
 }
 
-/// A connection to a master.
-enum MasterStream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
-impl AsyncRead for MasterStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Self::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-        }
-    }
-}
-
-impl AsyncWrite for MasterStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, parts),
-            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(context, parts),
-        }
-    }
-
-    /// Otherwise HTTP/2 would send the header of a frame and its content separately.
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(context),
-        }
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-        }
-    }
-}
+/// A connection to a master. Both sides write vectored, or HTTP/2 would send the header of a frame and its content
+/// separately.
+type MasterStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 #[cfg(test)]
 mod tests {
