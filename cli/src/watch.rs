@@ -207,8 +207,24 @@ impl<S: WatchSubject> WatchState<'_, S> {
     }
 }
 
-fn is_gone(change: i32) -> bool {
-    change == i32::from(ChangeType::Deleted)
+/// Implements `decode` for the messages in the module `$word`, whose changes have their object in `$field`.
+macro_rules! decode_objects {
+    ($word:ident, $field:ident) => {
+        fn decode(message: Self::Message) -> WatchMessage<Self::Item> {
+            match message.message {
+                Some($word::Message::Snapshot(item)) => WatchMessage::Snapshot(item),
+                Some($word::Message::Synced(synced)) => WatchMessage::Synced(synced.revision),
+                Some($word::Message::Changes(changes)) => {
+                    let changed = changes.changes.into_iter();
+                    let changed =
+                        changed.filter_map(|one| Some((one.r#type() == ChangeType::Deleted, one.$field?)));
+                    WatchMessage::Changes(changes.revision, changed.collect())
+                }
+                Some($word::Message::Bookmark(bookmark)) => WatchMessage::Bookmark(bookmark.revision),
+                None => WatchMessage::Unknown,
+            }
+        }
+    };
 }
 
 /// All services.
@@ -239,19 +255,7 @@ impl WatchSubject for ServicesSubject {
         api::services(channel).watch_services(request).await
     }
 
-    fn decode(message: Self::Message) -> WatchMessage<Service> {
-        match message.message {
-            Some(service_word::Message::Snapshot(service)) => WatchMessage::Snapshot(service),
-            Some(service_word::Message::Synced(synced)) => WatchMessage::Synced(synced.revision),
-            Some(service_word::Message::Changes(changes)) => {
-                let changed = changes.changes.into_iter();
-                let changed = changed.filter_map(|change| Some((is_gone(change.r#type), change.service?)));
-                WatchMessage::Changes(changes.revision, changed.collect())
-            }
-            Some(service_word::Message::Bookmark(bookmark)) => WatchMessage::Bookmark(bookmark.revision),
-            None => WatchMessage::Unknown,
-        }
-    }
+    decode_objects!(service_word, service);
 }
 
 impl WatchSubject for InstancesSubject {
@@ -268,19 +272,7 @@ impl WatchSubject for InstancesSubject {
         api::instances(channel).watch_instances(request).await
     }
 
-    fn decode(message: Self::Message) -> WatchMessage<Instance> {
-        match message.message {
-            Some(instance_word::Message::Snapshot(instance)) => WatchMessage::Snapshot(instance),
-            Some(instance_word::Message::Synced(synced)) => WatchMessage::Synced(synced.revision),
-            Some(instance_word::Message::Changes(changes)) => {
-                let changed = changes.changes.into_iter();
-                let changed = changed.filter_map(|change| Some((is_gone(change.r#type), change.instance?)));
-                WatchMessage::Changes(changes.revision, changed.collect())
-            }
-            Some(instance_word::Message::Bookmark(bookmark)) => WatchMessage::Bookmark(bookmark.revision),
-            None => WatchMessage::Unknown,
-        }
-    }
+    decode_objects!(instance_word, instance);
 }
 
 impl WatchSubject for NodesSubject {
@@ -295,19 +287,7 @@ impl WatchSubject for NodesSubject {
         api::nodes(channel).watch_nodes(v1::WatchNodesRequest { after_revision }).await
     }
 
-    fn decode(message: Self::Message) -> WatchMessage<Node> {
-        match message.message {
-            Some(node_word::Message::Snapshot(node)) => WatchMessage::Snapshot(node),
-            Some(node_word::Message::Synced(synced)) => WatchMessage::Synced(synced.revision),
-            Some(node_word::Message::Changes(changes)) => {
-                let changed = changes.changes.into_iter();
-                let changed = changed.filter_map(|change| Some((is_gone(change.r#type), change.node?)));
-                WatchMessage::Changes(changes.revision, changed.collect())
-            }
-            Some(node_word::Message::Bookmark(bookmark)) => WatchMessage::Bookmark(bookmark.revision),
-            None => WatchMessage::Unknown,
-        }
-    }
+    decode_objects!(node_word, node);
 }
 
 impl WatchSubject for EventsSubject {
