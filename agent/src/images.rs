@@ -122,7 +122,7 @@ impl ImageCleaner {
         limit: u8,
         running: watch::Receiver<Arc<[RunningContainer]>>,
     ) -> Self {
-        let written = pulls.lock().clone();
+        let written = pulls.0.lock().clone();
         Self { runtime, pulls, folder, limit, running, written }
     }
 
@@ -144,8 +144,8 @@ impl ImageCleaner {
             assignments.map(|assignment| with_tag(&assignment.container.image)).collect()
         };
         let now = now();
-        self.pulls.lock().review(&store.images, &assigned, now);
-        let unneeded = self.pulls.lock().unneeded(&store.images, now);
+        self.pulls.0.lock().review(&store.images, &assigned, now);
+        let unneeded = self.pulls.0.lock().unneeded(&store.images, now);
         let mut until = self.limit;
         for image in unneeded {
             let Some(used) = used_percent(&store.folder).await.filter(|used| *used >= until) else { break };
@@ -164,7 +164,7 @@ impl ImageCleaner {
     }
 
     async fn write(&mut self) {
-        let pulled = self.pulls.lock().clone();
+        let pulled = self.pulls.0.lock().clone();
         if pulled == self.written {
             return;
         }
@@ -214,8 +214,8 @@ mod tests {
         }
         let long_ago = skein_common::Timestamp::from_unix_ms(1);
         let id = runtime.image_id("web:1").await.unwrap().unwrap();
-        *first.pulls.lock() = PulledImages::default();
-        first.pulls.lock().record_pull(&id, "web:1", long_ago);
+        *first.pulls.0.lock() = PulledImages::default();
+        first.pulls.0.lock().record_pull(&id, "web:1", long_ago);
         let mut first = first;
         first.write().await;
 
