@@ -3,6 +3,7 @@
 //! Invariant: no other code prints. Control sequences are written to terminals only.
 
 pub mod meter;
+pub mod mode;
 
 use std::{
     fs,

@@ -7,7 +7,7 @@ use skein_proto::v1::{self, exec_request::Message as Input, exec_start::ConnectT
 
 use super::{
     container_stream::ContainerStream,
-    exec::{self, raw, request},
+    exec::{self, request},
 };
 use crate::{app::App, completion, failure::Failure};
 
@@ -36,7 +36,7 @@ pub async fn run(app: &App, args: AttachArgs) -> Result<(), Failure> {
     let to = ConnectTo::MainProcess(v1::MainProcess::default());
     let ContainerStream { started, requests, answers } = ContainerStream::open(app, &args.target, to).await?;
     let process = started.main_process.unwrap_or_default();
-    if let Some(size) = raw::size().filter(|_| process.tty) {
+    if let Some(size) = crate::terminal::mode::size().filter(|_| process.tty) {
         // If the connection is lost, the response stream reports it.
         let _gone = requests.send(request(Input::Resize(size))).await;
     }

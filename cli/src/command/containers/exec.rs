@@ -5,7 +5,6 @@
 //! retried only if it definitely did not start.
 
 mod pipes;
-pub(super) mod raw;
 
 use std::{cell::RefCell, time::Duration};
 
@@ -22,8 +21,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt as _;
 
-use self::{pipes::StdioPipes, raw::RawTerminal};
-use crate::{api, app::App, completion, failure::Failure, masters::RetrySafety};
+use self::pipes::StdioPipes;
+use crate::{
+    api,
+    app::App,
+    completion,
+    failure::Failure,
+    masters::RetrySafety,
+    terminal::mode::{self, ModeGuard},
+};
 
 /// Maximum number of queued outgoing messages.
 const QUEUE: usize = 4;
@@ -89,7 +95,7 @@ pub(super) async fn run_attached(
 ) -> Result<(), Failure> {
     let mut pipes = StdioPipes::open(interactive);
     // From here on, dropping this value restores the terminal, however the function returns.
-    let raw = if tty && interactive { RawTerminal::enter()? } else { None };
+    let raw = if tty && interactive { ModeGuard::raw()? } else { None };
     let credit = Semaphore::new(STDIN_WINDOW);
     let ended = tokio::select! {
         ended = output(&mut answers, &mut pipes.out, &credit) => ended,
@@ -115,7 +121,7 @@ pub fn exit_with(code: i32) -> Result<(), Failure> {
 
 impl ProcessArgs {
     pub fn overrides(&self, app: &App, command: &[String]) -> Result<v1::ProcessOverrides, Failure> {
-        if self.tty && self.interactive && !raw::is_terminal() {
+        if self.tty && self.interactive && !mode::is_terminal() {
             return Err(Failure::Usage("standard input is not a terminal: omit -t".to_owned()));
         }
         let variable = |text: &String| match text.split_once('=') {
@@ -146,7 +152,7 @@ fn start(app: &App, args: &ExecArgs) -> Result<v1::ExecStart, Failure> {
         user,
         working_dir,
         environment,
-        size: if tty { raw::size() } else { None },
+        size: if tty { mode::size() } else { None },
         connect_to: None,
         check_access: false,
     })
@@ -241,7 +247,7 @@ async fn input(
 async fn resizes(requests: &ExecRequestSender, tty: bool) -> std::convert::Infallible {
     if let (true, Ok(mut changed)) = (tty, signal(SignalKind::window_change())) {
         while changed.recv().await.is_some() {
-            if let Some(size) = raw::size() {
+            if let Some(size) = mode::size() {
                 let _gone = requests.send(request(exec_request::Message::Resize(size))).await;
             }
         }

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::{
     container_stream::ContainerStream,
-    exec::{self, ExecRequestSender, ProcessArgs, raw},
+    exec::{self, ExecRequestSender, ProcessArgs},
 };
 use crate::{
     app::App,
@@ -234,7 +234,7 @@ pub async fn wait_for(
 /// Sends the size of the terminal once the process runs, because Docker rejects it before then.
 async fn set_size(app: &App, job: &Service, requests: &ExecRequestSender) -> Infallible {
     if wait_for(app, job, |one| phase(one) > Phase::Starting).await.is_ok()
-        && let Some(size) = raw::size()
+        && let Some(size) = crate::terminal::mode::size()
     {
         // If the connection is lost, the response stream reports it.
         let _gone = requests.send(exec::request(Input::Resize(size))).await;

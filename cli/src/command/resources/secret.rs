@@ -2,8 +2,6 @@
 //!
 //! Invariant: the content of a secret is never printed by a command or echoed while it is typed.
 
-mod no_echo;
-
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -12,7 +10,7 @@ use std::{
 use clap_complete::ArgValueCompleter;
 use skein_master_state::access::MAX_SECRET_BYTES;
 
-use crate::{app::App, command::each, completion, failure::Failure, files};
+use crate::{app::App, command::each, completion, failure::Failure, files, terminal::mode::ModeGuard};
 
 /// Manage secrets (passwords and keys that containers read as files)
 #[derive(Debug, clap::Subcommand)]
@@ -109,7 +107,7 @@ pub async fn read_secret_input(app: &App, file: &Path, what: &str, limit: u64) -
     let wrong = |error: &dyn std::fmt::Display| Failure::Usage(format!("{}: {error}", file.display()));
     let is_standard_input = file == Path::new("-");
     let hidden =
-        if is_standard_input { no_echo::NoEchoGuard::begin().map_err(|error| wrong(&error))? } else { None };
+        if is_standard_input { ModeGuard::without_echo().map_err(|error| wrong(&error))? } else { None };
     if hidden.is_some() {
         app.terminal.print_stderr(&format!("{what} (input is hidden; finish with Enter and Ctrl-D):"));
     }
@@ -117,5 +115,25 @@ pub async fn read_secret_input(app: &App, file: &Path, what: &str, limit: u64) -
     // Read on another thread, so that Ctrl-C can interrupt the command.
     let reading = tokio::task::spawn_blocking(move || files::read_argument(&folder, &path, limit));
     let content = reading.await.map_err(|error| wrong(&error))?.map_err(|error| wrong(&error))?;
-    Ok(if hidden.is_some() { no_echo::without_last_newline(content) } else { content })
+    Ok(if hidden.is_some() { without_last_newline(content) } else { content })
+}
+
+/// Strips the trailing newline from a typed password. Other content is never modified.
+fn without_last_newline(mut content: Vec<u8>) -> Vec<u8> {
+    if content.last() == Some(&b'\n') {
+        content.pop();
+    }
+    content
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_newline_is_stripped() {
+        for (typed, content) in [("a\n", "a"), ("a", "a"), ("a\nb\n\n", "a\nb\n"), ("\n", ""), ("", "")] {
+            assert_eq!(without_last_newline(typed.into()), content.as_bytes());
+        }
+    }
 }
