@@ -103,10 +103,8 @@ pub fn read(
         origins.add("spec.monitoring_interval", &field.path, field.node.at);
         spec.monitoring_interval = field.duration(report);
     }
-    spec.networking.needs_internet =
-        section.get("needs_internet").and_then(|one| one.boolean(report)) == Some(true);
-    spec.update.ignores_traffic =
-        section.get("judge_traffic").and_then(|one| one.boolean(report)) == Some(false);
+    spec.networking.needs_internet = section.boolean("needs_internet", report) == Some(true);
+    spec.update.ignores_traffic = section.boolean("judge_traffic", report) == Some(false);
     if let Some(field) = section.get("progress_deadline") {
         origins.add("spec.update.progress_deadline", &field.path, field.node.at);
         if let Some(deadline) = field.duration(report) {
@@ -120,10 +118,9 @@ fn data(field: &Field<'_>, origins: &mut FieldOrigins, report: &mut DiagnosticRe
     for (key, field) in section.all() {
         origins.add(format!("spec.data.{key}"), &field.path, field.node.at);
     }
-    let [shared, disposable] = ["shared", "disposable"].map(|key| {
-        section.get(key).iter().flat_map(Field::one_or_more).filter_map(|path| path.text(report)).collect()
-    });
-    let failover_after = section.get("failover_after").and_then(|field| field.duration(report));
+    let [shared, disposable] = ["shared", "disposable"]
+        .map(|key| section.each(key).iter().filter_map(|path| path.text(report)).collect());
+    let failover_after = section.duration("failover_after", report);
     Some(DataPolicy { shared, disposable, failover_after, ..DataPolicy::default() })
 }
 
@@ -161,9 +158,9 @@ fn placement(
     let strategies = [PlacementStrategy::Spread, PlacementStrategy::Binpack, PlacementStrategy::Balanced];
     let strategies = strategies.map(|strategy| (strategy.to_string(), strategy));
     let strategies = strategies.each_ref().map(|(name, strategy)| (name.as_str(), *strategy));
-    policy.strategy = section.get("strategy").and_then(|field| field.choice(&strategies, report));
+    policy.strategy = section.choice("strategy", &strategies, report);
     for (key, direction) in [("affinity", AffinityKind::Near), ("anti_affinity", AffinityKind::Away)] {
-        for item in section.get(key).map(|field| field.one_or_more()).unwrap_or_default() {
+        for item in section.each(key) {
             let position = policy.affinities.len();
             if let Some(affinity) = affinity(&item, direction, names, report) {
                 origins.add(format!("spec.placement.affinities[{position}]"), &item.path, item.node.at);
@@ -171,14 +168,14 @@ fn placement(
             }
         }
     }
-    for item in section.get("spread").map(|field| field.one_or_more()).unwrap_or_default() {
+    for item in section.each("spread") {
         let position = policy.spread.len();
         if let Some(spread) = spread(&item, report) {
             origins.add(format!("spec.placement.spread[{position}]"), &item.path, item.node.at);
             policy.spread.push(spread);
         }
     }
-    for item in section.get("tolerations").map(|field| field.one_or_more()).unwrap_or_default() {
+    for item in section.each("tolerations") {
         let position = policy.tolerations.len();
         origins.add(format!("spec.placement.tolerations[{position}]"), &item.path, item.node.at);
         policy.tolerations.extend(item.text(report));
@@ -207,8 +204,7 @@ fn affinity(
     }
     let section = item.section(keys::AFFINITY, report)?;
     let Some(service) = section.get("service") else {
-        item.error(report, "service is required: the name of a service, or self");
-        return None;
+        return item.reject(report, "service is required: the name of a service, or self");
     };
     let key = match section.get("across") {
         Some(field) => topology(&field, report)?,
@@ -228,8 +224,7 @@ fn spread(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<TopologySpr
     }
     let section = item.section(keys::SPREAD, report)?;
     let Some(across) = section.get("across") else {
-        item.error(report, "across is required: node, node.pool or node.labels.NAME");
-        return None;
+        return item.reject(report, "across is required: node, node.pool or node.labels.NAME");
     };
     Some(TopologySpread {
         key: topology(&across, report)?,
@@ -251,17 +246,14 @@ fn device(name: &str, field: &Field<'_>, report: &mut DiagnosticReport) -> Optio
             (whole, 0) if whole > 0 && whole <= u64::from(u16::MAX) => {
                 Some(request(u16::try_from(whole).unwrap_or(u16::MAX), WHOLE_MILLIS, Vec::new()))
             }
-            _ => {
-                field.error(report, "expected whole devices (2), or a share of one (0.5)");
-                None
-            }
+            _ => field.reject(report, "expected whole devices (2), or a share of one (0.5)"),
         };
     }
     let section = field.section(keys::DEVICE, report)?;
     let count =
         section.get("count").map_or(Some(1), |field| field.integer(1, u64::from(u16::MAX), report))?;
     let share = section.get("share").map_or(Some(1000), |field| field.cpu_millis(report))?;
-    let models = section.get("models").map(|field| field.one_or_more()).unwrap_or_default();
+    let models = section.each("models");
     let models = models.iter().filter_map(|model| model.text(report)).collect();
     Some(request(u16::try_from(count).unwrap_or(u16::MAX), u16::try_from(share).unwrap_or(u16::MAX), models))
 }
@@ -291,10 +283,7 @@ fn disruption(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<Disrup
     match (section.get("max_unavailable"), section.get("min_available")) {
         (Some(most), None) => most.count(0, report).map(DisruptionBudget::MaxUnavailable),
         (None, Some(least)) => least.count(0, report).map(DisruptionBudget::MinAvailable),
-        _ => {
-            field.error(report, "expected either max_unavailable or min_available");
-            None
-        }
+        _ => field.reject(report, "expected either max_unavailable or min_available"),
     }
 }
 
@@ -318,15 +307,15 @@ fn job(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport)
         field.error(report, "applies only to deploy.mode replicated-job or global-job");
         return;
     }
-    let at_a_time = section.get("parallelism").and_then(|field| field.count(0, report));
+    let at_a_time = section.count("parallelism", 0, report);
     if let (ServiceMode::Job { parallelism, .. }, Some(at_a_time)) = (&mut spec.mode, at_a_time) {
         *parallelism = at_a_time;
     }
-    spec.job.gang = section.get("gang").and_then(|field| field.boolean(report)).unwrap_or_default();
-    let limit = section.get("backoff_limit").and_then(|field| field.count(0, report));
+    spec.job.gang = section.boolean("gang", report).unwrap_or_default();
+    let limit = section.count("backoff_limit", 0, report);
     spec.job.backoff_limit = limit.unwrap_or(spec.job.backoff_limit);
-    spec.job.active_deadline = section.get("active_deadline").and_then(|field| field.duration(report));
-    spec.job.ttl_after_finished = section.get("ttl_after_finished").and_then(|field| field.duration(report));
+    spec.job.active_deadline = section.duration("active_deadline", report);
+    spec.job.ttl_after_finished = section.duration("ttl_after_finished", report);
 }
 
 /// A number of instances, or `{ instances, promote: auto|manual }`.
@@ -338,7 +327,6 @@ fn canary(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticRepo
     let Some(section) = field.section(keys::CANARY, report) else { return };
     spec.update.canary =
         section.get("instances").map_or(Some(1), |field| field.count(0, report)).unwrap_or_default();
-    let promote =
-        section.get("promote").and_then(|field| field.choice(&[("auto", true), ("manual", false)], report));
+    let promote = section.choice("promote", &[("auto", true), ("manual", false)], report);
     spec.update.auto_promote = promote.unwrap_or_default();
 }
