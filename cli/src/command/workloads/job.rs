@@ -8,7 +8,7 @@ use skein_common::Timestamp;
 use skein_output::{
     TableRow, columns, json,
     service::{is_run, name},
-    text, wide,
+    text,
 };
 use skein_proto::v1::{JobPhase, JobRun, ScheduleControl, Service};
 
