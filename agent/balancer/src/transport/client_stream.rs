@@ -20,6 +20,7 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
 use super::{coalescing_stream::CoalescingStream, idle_connections::ConnectionActivity};
 use crate::http1;
@@ -29,20 +30,16 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const ALPN_H2: &[u8] = b"h2";
 
 pub(crate) struct ClientStream {
-    transport: ClientTransport,
+    /// Plaintext on the left, TLS on the right.
+    transport: Either<CoalescingStream, Box<TlsStream<CoalescingStream>>>,
     ahead: Bytes,
     activity: ConnectionActivity,
-}
-
-enum ClientTransport {
-    Plain(CoalescingStream),
-    Tls(Box<TlsStream<CoalescingStream>>),
 }
 
 impl ClientStream {
     pub(crate) fn plain(stream: TcpStream) -> Self {
         Self {
-            transport: ClientTransport::Plain(CoalescingStream::new(stream)),
+            transport: Either::Left(CoalescingStream::new(stream)),
             ahead: Bytes::new(),
             activity: ConnectionActivity::default(),
         }
@@ -50,14 +47,14 @@ impl ClientStream {
 
     pub(crate) fn tls(stream: TlsStream<CoalescingStream>) -> Self {
         Self {
-            transport: ClientTransport::Tls(Box::new(stream)),
+            transport: Either::Right(Box::new(stream)),
             ahead: Bytes::new(),
             activity: ConnectionActivity::default(),
         }
     }
 
     pub(crate) fn has_tls(&self) -> bool {
-        matches!(self.transport, ClientTransport::Tls(_))
+        matches!(self.transport, Either::Right(_))
     }
 
     /// Lets `write` use the socket directly, unless the connection has TLS. Returns the number of bytes written.
@@ -66,18 +63,16 @@ impl ClientStream {
         write: impl FnOnce(&TcpStream) -> io::Result<usize>,
     ) -> io::Result<usize> {
         match &self.transport {
-            ClientTransport::Plain(stream) => {
-                write(stream.socket()).inspect(|count| self.activity.count(*count))
-            }
-            ClientTransport::Tls(_) => Ok(0),
+            Either::Left(stream) => write(stream.socket()).inspect(|count| self.activity.count(*count)),
+            Either::Right(_) => Ok(0),
         }
     }
 
     /// The host that the client requested in the TLS handshake (SNI).
     pub(crate) fn server_name(&self) -> Option<&str> {
         match &self.transport {
-            ClientTransport::Plain(_) => None,
-            ClientTransport::Tls(stream) => stream.get_ref().1.server_name(),
+            Either::Left(_) => None,
+            Either::Right(stream) => stream.get_ref().1.server_name(),
         }
     }
 
@@ -90,7 +85,7 @@ impl ClientStream {
     /// # Errors
     /// The connection broke, or closed before its first byte.
     pub(crate) async fn is_h2(&mut self) -> io::Result<bool> {
-        if let ClientTransport::Tls(stream) = &self.transport
+        if let Either::Right(stream) = &self.transport
             && stream.get_ref().1.alpn_protocol() == Some(ALPN_H2)
         {
             return Ok(true);
@@ -128,10 +123,7 @@ impl ClientStream {
     /// Reads ahead. Returns false if the connection has closed.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let before = self.ahead.len();
-        let received = match &mut self.transport {
-            ClientTransport::Plain(stream) => http1::poll_receive(stream, &mut self.ahead, context),
-            ClientTransport::Tls(stream) => http1::poll_receive(stream, &mut self.ahead, context),
-        };
+        let received = http1::poll_receive(&mut self.transport, &mut self.ahead, context);
         self.activity.count(self.ahead.len() - before);
         received.map(|is_open| is_open.unwrap_or(false))
     }
@@ -166,10 +158,7 @@ impl AsyncRead for ClientStream {
             return Poll::Ready(Ok(()));
         }
         let before = buffer.filled().len();
-        let read = match &mut self.transport {
-            ClientTransport::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_read(context, buffer),
-        };
+        let read = Pin::new(&mut self.transport).poll_read(context, buffer);
         self.activity.count(buffer.filled().len() - before);
         read
     }
@@ -181,10 +170,7 @@ impl AsyncWrite for ClientStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = match &mut self.transport {
-            ClientTransport::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
-        };
+        let written = Pin::new(&mut self.transport).poll_write(context, bytes);
         self.counted(written)
     }
 
@@ -193,33 +179,21 @@ impl AsyncWrite for ClientStream {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = match &mut self.transport {
-            ClientTransport::Plain(stream) => Pin::new(stream).poll_write_vectored(context, parts),
-            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(context, parts),
-        };
+        let written = Pin::new(&mut self.transport).poll_write_vectored(context, parts);
         self.counted(written)
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.transport {
-            ClientTransport::Plain(stream) => stream.is_write_vectored(),
-            ClientTransport::Tls(stream) => stream.is_write_vectored(),
-        }
+        self.transport.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = match &mut self.transport {
-            ClientTransport::Plain(stream) => Pin::new(stream).poll_flush(context),
-            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(context),
-        };
+        let flushed = Pin::new(&mut self.transport).poll_flush(context);
         self.track_backpressure(flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.transport {
-            ClientTransport::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
-        }
+        Pin::new(&mut self.transport).poll_shutdown(context)
     }
 }
 
