@@ -119,6 +119,15 @@ pub fn render_one<T: TableRow>(item: &T, format: OutputFormat) -> String {
     }
 }
 
+/// Renders an answer that is not a list of objects. It has no names, so `-o name` gives JSON.
+pub fn document(format: OutputFormat, value: &Value, readable: impl FnOnce() -> String) -> String {
+    match format {
+        OutputFormat::Json | OutputFormat::Name => pretty(value),
+        OutputFormat::Yaml => yaml::render(value),
+        OutputFormat::Table | OutputFormat::Wide => readable(),
+    }
+}
+
 pub fn pretty(value: &Value) -> String {
     text::escape_controls(&serde_json::to_string_pretty(value).unwrap_or_default()) + "\n"
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use skein_output::{
     OutputFormat, TableRow,
     chart::{self, Bar},
-    columns, json, pretty, text, yaml,
+    columns, document, json, pretty, text, yaml,
 };
 use skein_proto::v1::{AutoscaleDecision, AutoscaleMode, AutoscaleStatus};
 
@@ -139,12 +139,8 @@ async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
 
 async fn explain(app: &App, args: &ExplainArgs) -> Result<(), Failure> {
     let answer = app.api.explain_autoscale(&args.service, args.last_change).await?;
-    let value = || json::of_message("ExplainAutoscaleResponse", &answer);
-    let text = match app.format {
-        OutputFormat::Json | OutputFormat::Name => pretty(&value()),
-        OutputFormat::Yaml => yaml::render(&value()),
-        OutputFormat::Table | OutputFormat::Wide => answer.sentences.join("\n") + "\n",
-    };
+    let value = json::of_message("ExplainAutoscaleResponse", &answer);
+    let text = document(app.format, &value, || answer.sentences.join("\n") + "\n");
     Ok(app.terminal.print(&text)?)
 }
 

@@ -6,7 +6,7 @@ mod connection;
 use std::fmt::Write as _;
 
 use clap_complete::ArgValueCompleter;
-use skein_output::{OutputFormat, json, pretty, table, text, yaml};
+use skein_output::{document, json, table, text};
 use skein_proto::v1::{ExplainResponse, Strategy};
 
 use crate::{app::App, completion, failure::Failure};
@@ -46,12 +46,8 @@ pub async fn run(app: &App, command: ExplainCommand) -> Result<(), Failure> {
         ExplainCommand::Availability(args) => return availability::run(app, args).await,
     };
     let explained = app.api.explain(&args.instance, args.nodes).await?;
-    let value = || json::of_message("ExplainResponse", &explained);
-    let text = match app.format {
-        OutputFormat::Json | OutputFormat::Name => pretty(&value()),
-        OutputFormat::Yaml => yaml::render(&value()),
-        OutputFormat::Table | OutputFormat::Wide => format_explanation(&explained),
-    };
+    let value = json::of_message("ExplainResponse", &explained);
+    let text = document(app.format, &value, || format_explanation(&explained));
     Ok(app.terminal.print(&text)?)
 }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use skein_compose::input::encoding;
-use skein_output::{OutputFormat, pretty, yaml};
+use skein_output::{OutputFormat, document};
 use skein_simulate::TextFile;
 
 use crate::{failure::Failure, files, terminal::Terminal};
@@ -81,9 +81,5 @@ fn print(
     figures: &serde_json::Value,
     table: &str,
 ) -> Result<(), Failure> {
-    Ok(match format {
-        OutputFormat::Json | OutputFormat::Name => terminal.print(&pretty(figures)),
-        OutputFormat::Yaml => terminal.print(&yaml::render(figures)),
-        OutputFormat::Table | OutputFormat::Wide => terminal.print(table),
-    }?)
+    Ok(terminal.print(&document(format, figures, || table.to_owned()))?)
 }

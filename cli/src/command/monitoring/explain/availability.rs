@@ -7,9 +7,8 @@ use skein_common::service::{ServiceSpec, UpdateOrder};
 use skein_compose::Stack;
 use skein_master_diagnosis::drills;
 use skein_output::{
-    OutputFormat, json, pretty,
+    document, json,
     text::{self, printable},
-    yaml,
 };
 use skein_proto::v1::{
     DataForecast, DeployedChange, Deployment, ExplainAvailabilityResponse, NodeLossForecast, ServiceOutcome,
@@ -49,12 +48,8 @@ pub async fn run(app: &App, args: AvailabilityArgs) -> Result<(), Failure> {
             args.stack
         )));
     }
-    let value = || json::of_message("ExplainAvailabilityResponse", &explained);
-    Ok(app.terminal.print(&match app.format {
-        OutputFormat::Json | OutputFormat::Name => pretty(&value()),
-        OutputFormat::Yaml => yaml::render(&value()),
-        OutputFormat::Table | OutputFormat::Wide => report(&explained),
-    })?)
+    let value = json::of_message("ExplainAvailabilityResponse", &explained);
+    Ok(app.terminal.print(&document(app.format, &value, || report(&explained)))?)
 }
 
 fn report(explained: &ExplainAvailabilityResponse) -> String {

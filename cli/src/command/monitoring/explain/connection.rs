@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use clap_complete::ArgValueCompleter;
-use skein_output::{OutputFormat, json, pretty, text::printable, yaml};
+use skein_output::{document, json, text::printable};
 use skein_proto::v1::{
     ConnectionStep, ExplainConnectionRequest, ExplainConnectionResponse, Protocol, exec_start::ConnectTo,
 };
@@ -60,7 +60,7 @@ pub async fn run(app: &App, args: ConnectionArgs) -> Result<(), Failure> {
             explained.steps.extend(listener);
         }
     }
-    let value = || json::of_message("ExplainConnectionResponse", &explained);
+    let value = json::of_message("ExplainConnectionResponse", &explained);
     let line = |step: &ConnectionStep| {
         format!(
             "{:<8}{:<11}{}\n",
@@ -69,11 +69,7 @@ pub async fn run(app: &App, args: ConnectionArgs) -> Result<(), Failure> {
             printable(&step.message)
         )
     };
-    app.terminal.print(&match app.format {
-        OutputFormat::Json | OutputFormat::Name => pretty(&value()),
-        OutputFormat::Yaml => yaml::render(&value()),
-        OutputFormat::Table | OutputFormat::Wide => explained.steps.iter().map(line).collect(),
-    })?;
+    app.terminal.print(&document(app.format, &value, || explained.steps.iter().map(line).collect()))?;
     let failed = explained.steps.iter().find(|step| step.failed);
     failed
         .map_or(Ok(()), |step| Err(Failure::Failed(format!("the connection fails the {} check", step.check))))
