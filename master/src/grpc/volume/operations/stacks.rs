@@ -77,6 +77,14 @@ async fn restore_points(
     Ok((points, listed))
 }
 
+fn unread(listed: &v1::VolumeTaskResult) -> Vec<String> {
+    listed
+        .unreadable_locations
+        .iter()
+        .map(|(location, cause)| format!("cannot read {location}: {cause}"))
+        .collect()
+}
+
 pub(super) async fn list(
     volumes: &LeaderVolumes,
     state: &ClusterState,
@@ -93,7 +101,7 @@ pub(super) async fn list(
         v1::StackBackup { point: Some(point), created_at: Some(timestamp_to_wire(time_of(&group))), backups }
     };
     let backups = stack_points::list(state, &stack, &points).into_iter().map(describe).collect();
-    Ok(v1::ListStackBackupsResponse { backups, warnings: listed.unreadable_locations.clone() })
+    Ok(v1::ListStackBackupsResponse { backups, warnings: unread(&listed) })
 }
 
 pub(super) async fn restore(
@@ -123,10 +131,11 @@ pub(super) async fn restore(
     volumes.refresh_restore_targets().await;
     let request = StackRestoreRequest { key, stack: &stack, from, at, caller: &caller };
     let planner = volumes.planner();
-    let (draft, mut warnings) =
-        planner.plan_stack_restore(&request, &points).map_err(VolumeError::Rejected)?;
+    // The backups may be in a location that is down.
+    let rejected = |reason| VolumeError::Rejected([vec![reason], unread(&listed)].concat().join("; "));
+    let (draft, mut warnings) = planner.plan_stack_restore(&request, &points).map_err(rejected)?;
     check_room(volumes, &planner, &draft, &listed.backups).await?;
-    warnings.extend(listed.unreadable_locations);
+    warnings.extend(unread(&listed));
     let operation = start(
         volumes,
         validate_only,
