@@ -60,19 +60,7 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
             let failed_restore = Some(volume_backups::failure(step, known.failed_restore.as_ref(), reason));
             volume_backups::put(step, service.id, *slot, ReplicaBackups { failed_restore, ..known });
         }
-        VolumeEffect::RestoreDismissed { service, slot } => {
-            let mut known = step.state.volumes().backups_of(*service, *slot);
-            if known.lacks_data() && step.state.follows(ReplayRule::BackupLineage) {
-                known.diverge();
-            }
-            let last = known.last.filter(|_| !known.lacks_data());
-            volume_backups::put(
-                step,
-                *service,
-                *slot,
-                ReplicaBackups { last, failed_restore: None, ..known },
-            );
-        }
+        VolumeEffect::RestoreDismissed { service, slot } => dismiss_restore(step, *service, *slot),
         VolumeEffect::Skipped { service, message } => {
             if let Some(service) = step.state.service(*service).cloned() {
                 step.service_event(
@@ -133,6 +121,15 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         }
     }
     Ok(())
+}
+
+fn dismiss_restore(step: &mut ApplyContext<'_>, service: ServiceId, slot: Slot) {
+    let mut known = step.state.volumes().backups_of(service, slot);
+    if known.lacks_data() && step.state.follows(ReplayRule::BackupLineage) {
+        known.diverge();
+    }
+    let last = known.last.filter(|_| !known.lacks_data());
+    volume_backups::put(step, service, slot, ReplicaBackups { last, failed_restore: None, ..known });
 }
 
 /// The record supersedes those of every earlier instance.
