@@ -28,12 +28,9 @@ pub async fn rehearse(
             stack.name, file.spec.name
         )));
     }
-    // This reports mistakes with their lines. A change of mode is rejected as busy until the release stops the service.
+    // The masters validate the release too, but only this reports a mistake with its line in the file.
     let trial = DeployStackRequest { validate_only: true, ..options.request(renewal) };
-    match Box::pin(transaction::send(app, stack, trial)).await {
-        Err(Failure::Refused(why)) if why.is_busy => {}
-        result => drop(result?),
-    }
+    Box::pin(transaction::send(app, stack, trial)).await?;
     let request = CloneStackRequest {
         stack: stack.name.clone(),
         release: Some(DeployStackRequest { plan_etag: String::new(), ..release }),
