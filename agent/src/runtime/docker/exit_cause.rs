@@ -88,7 +88,7 @@ impl DockerRuntime {
             return Ok(());
         };
         let (was_killed, known) =
-            (*exit_code == 137 && !*oom_killed, self.ends.lock().get(&view.id).copied());
+            (*exit_code == 137 && !*oom_killed, self.ends.causes.lock().get(&view.id).copied());
         if was_killed && Box::pin(self.has_oom_event(&view.id, started_at, *finished_at)).await? {
             *oom_killed = true;
             return Ok(());
@@ -133,7 +133,10 @@ impl DockerRuntime {
                 if verdict.is_none() && was_killed && Box::pin(self.has_lost_processes(&view.id)).await? {
                     verdict = Some(Interruption::Detached);
                 }
-                self.ends.lock().insert(view.id.clone(), CachedExitCause::Known(*finished_at, verdict));
+                self.ends
+                    .causes
+                    .lock()
+                    .insert(view.id.clone(), CachedExitCause::Known(*finished_at, verdict));
                 verdict
             }
         };
@@ -148,7 +151,7 @@ impl DockerRuntime {
         started_at: Timestamp,
         finished_at: Timestamp,
     ) -> Result<bool, RuntimeError> {
-        let known = self.ends.lock().get(id).copied();
+        let known = self.ends.causes.lock().get(id).copied();
         match known {
             Some(CachedExitCause::OutOfMemory(at)) if at == finished_at => return Ok(true),
             Some(CachedExitCause::Ours) => return Ok(false),
@@ -159,7 +162,7 @@ impl DockerRuntime {
         // An earlier run of the same container may have left an event.
         let has_event = events.iter().filter_map(time_of).any(|at| at >= started_at);
         if has_event {
-            self.ends.lock().insert(id.to_owned(), CachedExitCause::OutOfMemory(finished_at));
+            self.ends.causes.lock().insert(id.to_owned(), CachedExitCause::OutOfMemory(finished_at));
         }
         Ok(has_event)
     }
