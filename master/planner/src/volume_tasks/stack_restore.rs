@@ -45,15 +45,12 @@ fn counterpart(backup: &Snapshot, into: &str) -> String {
     key.map_or_else(|| backup.service.clone(), |key| format!("{into}_{key}"))
 }
 
-/// Stops the `running` services, restores the backups one at a time, and starts them again. Each step waits for all
-/// earlier ones of its operation, which has `first` others.
-#[must_use]
-pub fn restore_steps(
+/// Stops the `running` services, restores the backups one at a time, and starts them again.
+fn restore_steps(
     state: &ClusterState,
     into: &str,
     backups: &[Snapshot],
     running: Vec<String>,
-    first: usize,
 ) -> Vec<OperationStep> {
     let replace = |backup: &Snapshot| {
         let (slot, suffix) = match backup.slot {
@@ -75,8 +72,9 @@ pub fn restore_steps(
     steps.extend((!dumps.is_empty()).then(|| of_stack(StepWork::Start { services, awaits_ready: true })));
     steps.extend(dumps.into_iter().filter_map(replace));
     steps.push(of_stack(StepWork::Start { services: running, awaits_ready: false }));
-    (first..)
-        .zip(steps)
+    steps
+        .into_iter()
+        .enumerate()
         .map(|(position, step)| OperationStep { after: (0..position).collect(), ..step })
         .collect()
 }
@@ -112,7 +110,7 @@ impl VolumePlanner {
         let mut warnings = remarks(state, request, &chosen, backups);
         let running = state.services_of_stack(stack).filter(|one| one.is_active() && !state.has_exited(one));
         let mut steps =
-            restore_steps(state, stack, &chosen, running.map(|one| one.spec.name.clone()).collect(), 0);
+            restore_steps(state, stack, &chosen, running.map(|one| one.spec.name.clone()).collect());
         for step in &mut steps {
             let StepWork::Replace(work) = &step.work else { continue };
             let planned = self.replacement(caller, work).map_err(|why| format!("{}: {why}", step.target))?;
@@ -258,9 +256,11 @@ impl VolumePlanner {
                     "{name} did not {}: see skein service ps {name}",
                     if runs { "start" } else { "stop" }
                 ));
-            } else if one.is_stopping() && is_overdue {
+            }
+            if one.is_stopping() && is_overdue {
                 return Err(format!("{name} did not stop in time: see skein service ps {name}"));
-            } else if one.is_stopping() || (awaits_ready && is_starting(one)) {
+            }
+            if one.is_stopping() || (awaits_ready && is_starting(one)) {
                 return Ok(StepStart::Wait);
             }
         }
