@@ -215,6 +215,7 @@ impl FakeBackupRepository {
             | Task::DeleteCopy(_)
             | Task::Survey(_)
             | Task::CheckSpace(_)
+            | Task::Upload(_)
             | Task::SendVolumes(_)
             | Task::ReceiveVolumes(_) => {}
         }
@@ -236,6 +237,7 @@ fn kind(task: &v1::VolumeTask) -> &'static str {
         Task::Restore(_) => "restore",
         Task::ListBackups(_) => "list",
         Task::Prune(_) => "prune",
+        Task::Upload(_) => "upload",
         Task::ListVolumes(_) => "volumes",
         Task::RemoveVolume(_) => "remove",
         Task::SaveCopy(_) => "save copy",
