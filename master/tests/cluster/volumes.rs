@@ -216,6 +216,7 @@ impl FakeBackupRepository {
             | Task::Survey(_)
             | Task::CheckSpace(_)
             | Task::Upload(_)
+            | Task::Upload(_)
             | Task::SendVolumes(_)
             | Task::ReceiveVolumes(_) => {}
         }
@@ -232,6 +233,7 @@ fn kind(task: &v1::VolumeTask) -> &'static str {
     match task.task.as_ref().unwrap() {
         Task::Open(_) => "open",
         Task::Verify(_) => "verify",
+        Task::Upload(_) => "upload",
         Task::Survey(_) | Task::CheckSpace(_) => "survey",
         Task::BackUp(_) => "backup",
         Task::Restore(_) => "restore",
