@@ -291,7 +291,8 @@ fn of_obstacle(
         }
         Cause::RollingOut
             if has_missed_deadline(state, deployment, service, now - configured_waits(&service.spec))
-                && let Some(message) = tolerated_failure(state, service) =>
+                && let Some(message) = tolerated_failure(state, service)
+                    .or_else(|| wait_for_unavailable_node(state, service)) =>
         {
             return done.because(ProgressState::Failed, "InstancesFailed", message);
         }
@@ -365,6 +366,19 @@ fn tolerated_failure(state: &ClusterState, service: &Service) -> Option<String> 
         || state.instances_of(service.id).any(|one| one.is_live() && !one.is_ready());
     (is_stuck && service.spec.update.failure_action == FailureAction::Continue)
         .then(|| format!("the rollout makes no progress: {}", rollout.reason))
+}
+
+/// Describes a rollout that can replace none of its instances. It has no deadline of its own, because it continues when
+/// their nodes return.
+fn wait_for_unavailable_node(state: &ClusterState, service: &Service) -> Option<String> {
+    let is_away = |one: &Instance| {
+        !state.is_current(one)
+            && one.node.and_then(|id| state.node(id)).is_some_and(|node| !node.takes_instances())
+    };
+    let mut live = state.instances_of(service.id).filter(|one| one.is_live());
+    let first = live.next().filter(|first| is_away(first) && live.all(|one| is_away(one)))?;
+    let (name, node) = (state.instance_name(first), state.node_name(first.node?));
+    Some(format!("{name} cannot be updated while {node} accepts no new instances: see skein node ls"))
 }
 
 /// A missing path or image that enough nodes have reported. Further attempts would not find it.

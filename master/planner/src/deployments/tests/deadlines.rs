@@ -99,3 +99,18 @@ fn a_client_need_not_wait_for_an_unchanged_service_whose_node_is_lost() {
         assert_eq!(progress(state, deployment, test.cluster.now).next().unwrap().startup_period, expected);
     }
 }
+
+#[test]
+fn a_rollout_that_waits_for_a_paused_node_fails_its_deployment() {
+    let db = |image| {
+        let mut db = impatient(service("db", image));
+        db.container.mounts = crate::data_placement::tests::project("db", &["rows"]).container.mounts;
+        stack([db])
+    };
+    let mut test = Test::deployed(db("v1"));
+    let old = test.cluster.live(test.latest().services[0].id)[0].clone();
+    test.cluster.set_availability(old.node.unwrap(), skein_common::node::Availability::Paused);
+    assert_eq!(test.finish(db("v2")), Failed);
+    assert!(test.latest().result.reason.contains("accepts no new instances"));
+    assert!(test.cluster.state.instance(old.id).unwrap().is_ready());
+}
