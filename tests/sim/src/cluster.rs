@@ -341,7 +341,7 @@ impl SimCluster {
             let (machines, commits) = (self.nodes.len(), self.raft.log.len());
             self.wait(STAYS);
             let grows = self.nodes.len() > machines && self.raft.state.overloaded_nodes().next().is_some();
-            if !grows && !self.raft.log[commits..].iter().any(sizing::records_overload) {
+            if !grows && !self.raft.log[commits..].iter().any(sizing::records_load) {
                 break;
             }
         }

@@ -24,9 +24,13 @@ pub const OVERLOAD_PERCENT: u64 = 82;
 /// After this many seconds, the masters know a container's usage: a report, a pass and their commits.
 const MEASURED_AFTER: u64 = 10;
 
-pub(super) fn records_overload(command: &Command) -> bool {
-    let is_overload = |change: &SizingChange| matches!(change, SizingChange::Pressure { pressure, .. } if pressure.shortage.is_some());
-    matches!(&command.kind, CommandKind::Sizing(changes) if changes.iter().any(is_overload))
+/// Whether the command records a measurement that can justify a move.
+pub(super) fn records_load(command: &Command) -> bool {
+    let is_load = |change: &SizingChange| match change {
+        SizingChange::Pressure { pressure, .. } => pressure.shortage.is_some(),
+        other => matches!(other, SizingChange::Load { .. }),
+    };
+    matches!(&command.kind, CommandKind::Sizing(changes) if changes.iter().any(is_load))
 }
 
 /// Whether a full pass at this time would move an instance, or place one that waits for measured memory.

@@ -141,6 +141,13 @@ impl SimCluster {
     /// An instance that waits for nothing but a node, although one has room.
     fn forgotten_instance(&self, service: &Service) -> Option<String> {
         let state = &self.raft.state;
+        // A new replica would mount the volume that another one is stopped for.
+        let awaits_shared_volume = |one: &Instance| {
+            let mut stopped = state.volumes().stopped_slots();
+            service.spec.has_local_volumes()
+                && state.volumes().data_node(service.id, one.slot).is_none()
+                && stopped.any(|(id, _, cause)| id == service.id && cause.is_under_way())
+        };
         let is_due = |one: &&Arc<Instance>| {
             let mut others = state.instances_of(service.id).filter(|other| {
                 let is_predecessor =
@@ -151,6 +158,7 @@ impl SimCluster {
                 && one.not_before <= self.wall(0)
                 && (!service.is_waiting() || service.held_generation() == Some(one.generation))
                 && state.volumes().stopped_for(service.id, one.slot).is_none()
+                && !awaits_shared_volume(one)
                 && others.all(|other| other.occupies().is_none() || other.lost)
         };
         let forgotten = state.instances_of(service.id).filter(is_due).find(|one| {

@@ -126,8 +126,11 @@ impl SimCluster {
             }
             let old = before.instance(instance.id).filter(|old| old.node.is_some());
             let specs = [after.spec_of(instance), after.service(instance.service).map(|one| &one.spec)];
+            // A service keeps its earlier number of replicas while it serves the route of another one.
+            let held = after.service(instance.service).and_then(|one| one.handover_version());
             if before.instance(instance.id).is_none()
-                && specs.into_iter().flatten().any(|one| !is_singleton(one))
+                && (specs.into_iter().flatten().any(|one| !is_singleton(one))
+                    || held.is_some_and(|held| held.replicas > 1))
             {
                 ledger.replicated.insert(instance.id);
             }
