@@ -34,7 +34,7 @@ use std::path::PathBuf;
 
 use skein_master_consensus::{shared::ErasedArc, store::Store};
 use tokio_util::sync::CancellationToken;
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::{
     backup::BackupManager,
@@ -47,6 +47,7 @@ use instance::logs::LogCalls;
 use request::forward_to_leader::Forwarder;
 use response::watch::WatchSpawner;
 
+type Call<T> = Request<T>;
 type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Like [`blocking::run`], for cancelable work. When the caller disconnects or the deadline passes, the call's future

@@ -16,14 +16,20 @@ use skein_master_state::{
 };
 use skein_proto::{
     convert::{duration_from_wire, timestamp_to_wire},
-    v1::{self, access_service_server::AccessService},
+    v1::{
+        self, CreateTokenRequest, CreateTokenResponse, DeleteUserRequest, DeleteUserResponse,
+        GetAuthorityRequest, GetAuthorityResponse, GetCallerRequest, GetCallerResponse, GetSecurityRequest,
+        GetSecurityResponse, ListTokensRequest, ListTokensResponse, ListUsersRequest, ListUsersResponse,
+        LoginRequest, LoginResponse, RequireTlsRequest, RequireTlsResponse, RevokeTokenRequest,
+        RevokeTokenResponse, SetUserRequest, SetUserResponse, access_service_server::AccessService,
+    },
 };
 use skein_security::{ClusterKey, TokenPurpose, TokenText};
 use tokio::time::timeout;
-use tonic::{Request, Response, transport::Endpoint};
+use tonic::{Response, transport::Endpoint};
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{
         read,
         write::{self, RequestValidator},
@@ -66,7 +72,7 @@ impl Api {
         &self,
         text: &str,
         session: Option<ConsoleSession>,
-    ) -> Result<v1::LoginResponse, CallError> {
+    ) -> Result<LoginResponse, CallError> {
         let key = self.cluster_key()?;
         let login = token(text, TokenPurpose::Login)?;
         // Never write to the Raft log on behalf of an unauthenticated client.
@@ -92,7 +98,7 @@ impl Api {
         let user = state.access().user_of(api.digest(), self.store.now()).cloned();
         let user = user.as_deref().map(v1::User::from);
         let expires_at = state.access().tokens.get(&api.digest()).and_then(|token| token.expires_at);
-        Ok(v1::LoginResponse { token: api.to_string(), user, expires_at: expires_at.map(timestamp_to_wire) })
+        Ok(LoginResponse { token: api.to_string(), user, expires_at: expires_at.map(timestamp_to_wire) })
     }
 
     /// Names of the other masters that fail the TLS handshake, because they are down or lack this cluster key.
@@ -118,29 +124,23 @@ impl Api {
 
 #[tonic::async_trait]
 impl AccessService for Api {
-    async fn login(&self, request: Request<v1::LoginRequest>) -> RpcResult<v1::LoginResponse> {
+    async fn login(&self, request: Call<LoginRequest>) -> RpcResult<LoginResponse> {
         Ok(Response::new(self.redeem_login_token(&request.get_ref().token, None).await?))
     }
 
-    async fn get_authority(
-        &self,
-        _request: Request<v1::GetAuthorityRequest>,
-    ) -> RpcResult<v1::GetAuthorityResponse> {
+    async fn get_authority(&self, _request: Call<GetAuthorityRequest>) -> RpcResult<GetAuthorityResponse> {
         let certificate = self.cluster_key()?.authority_pem();
-        Ok(Response::new(v1::GetAuthorityResponse { certificate }))
+        Ok(Response::new(GetAuthorityResponse { certificate }))
     }
 
-    async fn get_security(
-        &self,
-        _request: Request<v1::GetSecurityRequest>,
-    ) -> RpcResult<v1::GetSecurityResponse> {
+    async fn get_security(&self, _request: Call<GetSecurityRequest>) -> RpcResult<GetSecurityResponse> {
         let state = self.store.snapshot();
         let plain = self.security.plain_clients().into_iter().map(|(address, last)| v1::PlainClient {
             address: address.to_string(),
             call: last.call.trim_start_matches("/skein.v1.").to_owned(),
             at: Some(timestamp_to_wire(last.at)),
         });
-        Ok(Response::new(v1::GetSecurityResponse {
+        Ok(Response::new(GetSecurityResponse {
             has_cluster_key: self.security.has_key(),
             requires_tls: state.access().requires_tls,
             nodes_without_key: without_key(&state),
@@ -148,10 +148,7 @@ impl AccessService for Api {
         }))
     }
 
-    async fn require_tls(
-        &self,
-        request: Request<v1::RequireTlsRequest>,
-    ) -> RpcResult<v1::RequireTlsResponse> {
+    async fn require_tls(&self, request: Call<RequireTlsRequest>) -> RpcResult<RequireTlsResponse> {
         self.cluster_key()?;
         if !request.into_inner().force {
             let masters = self.masters_without_key().await;
@@ -164,27 +161,27 @@ impl AccessService for Api {
             }
         }
         self.change_access(AccessCommand::RequireTls).await?;
-        Ok(Response::new(v1::RequireTlsResponse {}))
+        Ok(Response::new(RequireTlsResponse {}))
     }
 
-    async fn get_caller(&self, _request: Request<v1::GetCallerRequest>) -> RpcResult<v1::GetCallerResponse> {
+    async fn get_caller(&self, _request: Call<GetCallerRequest>) -> RpcResult<GetCallerResponse> {
         let user = match current_call::caller() {
             Caller::User(user) => Some(user.as_ref().into()),
             _ => None,
         };
-        Ok(Response::new(v1::GetCallerResponse { user }))
+        Ok(Response::new(GetCallerResponse { user }))
     }
 
-    async fn set_user(&self, request: Request<v1::SetUserRequest>) -> RpcResult<v1::SetUserResponse> {
-        let v1::SetUserRequest { user, read_all_stacks } = request.into_inner();
+    async fn set_user(&self, request: Call<SetUserRequest>) -> RpcResult<SetUserResponse> {
+        let SetUserRequest { user, read_all_stacks } = request.into_inner();
         let mut user = user.unwrap_or_default();
         user.restricted |= !user.stacks.is_empty() && !read_all_stacks;
         let user = Arc::new(User::try_from(user).map_err(CallError::from)?);
         self.change_access(AccessCommand::SetUser { user: user.clone() }).await?;
-        Ok(Response::new(v1::SetUserResponse { user: Some(user.as_ref().into()) }))
+        Ok(Response::new(SetUserResponse { user: Some(user.as_ref().into()) }))
     }
 
-    async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> RpcResult<v1::ListUsersResponse> {
+    async fn list_users(&self, request: Call<ListUsersRequest>) -> RpcResult<ListUsersResponse> {
         self.cluster_key()?;
         let state = self.linearizable_state().await?;
         let request = request.into_inner();
@@ -192,21 +189,15 @@ impl AccessService for Api {
             .map_err(CallError::from)?;
         let rest = state.access().users.values().skip_while(|user| Some(&user.name) <= page.after.as_ref());
         let page = page.cut(rest, |user| user.name.clone(), |user| v1::User::from(user.as_ref()));
-        Ok(Response::new(v1::ListUsersResponse { users: page.items, next_page_token: page.next_token }))
+        Ok(Response::new(ListUsersResponse { users: page.items, next_page_token: page.next_token }))
     }
 
-    async fn delete_user(
-        &self,
-        request: Request<v1::DeleteUserRequest>,
-    ) -> RpcResult<v1::DeleteUserResponse> {
+    async fn delete_user(&self, request: Call<DeleteUserRequest>) -> RpcResult<DeleteUserResponse> {
         self.change_access(AccessCommand::DeleteUser { name: request.into_inner().name }).await?;
-        Ok(Response::new(v1::DeleteUserResponse {}))
+        Ok(Response::new(DeleteUserResponse {}))
     }
 
-    async fn create_token(
-        &self,
-        request: Request<v1::CreateTokenRequest>,
-    ) -> RpcResult<v1::CreateTokenResponse> {
+    async fn create_token(&self, request: Call<CreateTokenRequest>) -> RpcResult<CreateTokenResponse> {
         let key = self.cluster_key()?;
         let (allow_rename, state) = (request.get_ref().allow_rename, self.store.snapshot());
         if allow_rename && state.cluster_id().is_none() {
@@ -224,7 +215,7 @@ impl AccessService for Api {
         public.retain(|address| !api_addresses.contains(address));
         let position = if purpose == TokenPurpose::Join { api_addresses.len() } else { 0 };
         api_addresses.splice(position..position, public);
-        Ok(Response::new(v1::CreateTokenResponse {
+        Ok(Response::new(CreateTokenResponse {
             token: text.to_string(),
             info: Some(view(&token)),
             api_addresses,
@@ -232,12 +223,9 @@ impl AccessService for Api {
         }))
     }
 
-    async fn list_tokens(
-        &self,
-        request: Request<v1::ListTokensRequest>,
-    ) -> RpcResult<v1::ListTokensResponse> {
+    async fn list_tokens(&self, request: Call<ListTokensRequest>) -> RpcResult<ListTokensResponse> {
         self.cluster_key()?;
-        let v1::ListTokensRequest { user, page_size, page_token } = request.into_inner();
+        let ListTokensRequest { user, page_size, page_token } = request.into_inner();
         let page = PageRequest::decode_optional(page_size, &page_token, &format!("tokens {user}"))
             .map_err(CallError::from)?;
         let (state, now) = (self.linearizable_state().await?, self.store.now());
@@ -246,22 +234,19 @@ impl AccessService for Api {
         };
         let rest = state.access().tokens.created_after(page.after).filter(shown);
         let page = page.cut(rest, |token| (token.created_at, token.digest), |token| view(token));
-        Ok(Response::new(v1::ListTokensResponse {
+        Ok(Response::new(ListTokensResponse {
             tokens: page.items,
             next_page_token: page.next_token,
             cluster_time: Some(timestamp_to_wire(now)),
         }))
     }
 
-    async fn revoke_token(
-        &self,
-        request: Request<v1::RevokeTokenRequest>,
-    ) -> RpcResult<v1::RevokeTokenResponse> {
+    async fn revoke_token(&self, request: Call<RevokeTokenRequest>) -> RpcResult<RevokeTokenResponse> {
         self.cluster_key()?;
         let state = self.linearizable_state().await?;
         let digest = find(&state, &request.into_inner().token).map_err(CallError::from)?;
         self.change_access(AccessCommand::RevokeToken { digest }).await?;
-        Ok(Response::new(v1::RevokeTokenResponse {}))
+        Ok(Response::new(RevokeTokenResponse {}))
     }
 }
 
@@ -286,10 +271,10 @@ pub(super) fn token(text: &str, purpose: TokenPurpose) -> Result<TokenText, Viol
 
 type DecodedTokenRequest = (TokenPurpose, TokenKind, String, Option<Duration>);
 
-fn decode(request: v1::CreateTokenRequest) -> Result<DecodedTokenRequest, Violations> {
+fn decode(request: CreateTokenRequest) -> Result<DecodedTokenRequest, Violations> {
     let mut found = Violations::default();
     let kind = request.kind();
-    let v1::CreateTokenRequest { kind: _, user, valid_for, uses, node_name, note, allow_rename: _ } = request;
+    let CreateTokenRequest { kind: _, user, valid_for, uses, node_name, note, allow_rename: _ } = request;
     let valid_for = valid_for.map(|span| duration_from_wire("valid_for", span)).transpose();
     let valid_for = valid_for.unwrap_or_else(|error| {
         found.add("valid_for", error.reason());

@@ -12,11 +12,16 @@ use skein_master_state::{
     ClusterState, Command, CommandKind, access::AccessCommand, command::Actor,
     storage::mirrors::protocol::paths::is_device_name,
 };
-use skein_proto::v1::{self, agent_service_server::AgentService, session_response::Message};
+use skein_proto::v1::{
+    self, ArbitrateMirrorRequest, ArbitrateMirrorResponse, FetchConfigRequest, FetchConfigResponse,
+    FetchImageRequest, FetchImageResponse, PushLogsRequest, PushLogsResponse, ServeExecRequest,
+    ServeImageTasksRequest, ServeLogImportRequest, ServeLogsRequest, ServeVolumeTaskRequest, SessionRequest,
+    agent_service_server::AgentService, session_response::Message,
+};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
-use super::{Api, RpcResult};
+use super::{Api, Call, RpcResult};
 use crate::{
     agent_streams::log_reads,
     certificates::CertificateReader,
@@ -53,10 +58,7 @@ impl Api {
 impl AgentService for Api {
     type SessionStream = OutboxStream<v1::SessionResponse>;
 
-    async fn session(
-        &self,
-        request: Request<Streaming<v1::SessionRequest>>,
-    ) -> RpcResult<Self::SessionStream> {
+    async fn session(&self, request: Call<Streaming<SessionRequest>>) -> RpcResult<Self::SessionStream> {
         let (outbox, delivery) = outbox(SESSION_QUEUE);
         // An agent that is redirected to a dead leader, or to none, backs off for longer than the election takes.
         self.store.wait_for_successor().await;
@@ -86,20 +88,17 @@ impl AgentService for Api {
         Ok(Response::new(delivery))
     }
 
-    async fn push_logs(
-        &self,
-        request: Request<Streaming<v1::PushLogsRequest>>,
-    ) -> RpcResult<v1::PushLogsResponse> {
+    async fn push_logs(&self, request: Call<Streaming<PushLogsRequest>>) -> RpcResult<PushLogsResponse> {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         leader.logs.receive(request.into_inner()).await?;
-        Ok(Response::new(v1::PushLogsResponse {}))
+        Ok(Response::new(PushLogsResponse {}))
     }
 
     type ServeLogsStream = log_reads::ReadsForAgent;
 
     async fn serve_logs(
         &self,
-        request: Request<Streaming<v1::ServeLogsRequest>>,
+        request: Call<Streaming<ServeLogsRequest>>,
     ) -> RpcResult<Self::ServeLogsStream> {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         Ok(Response::new(leader.log_reads.receive(request.into_inner()).await?))
@@ -109,7 +108,7 @@ impl AgentService for Api {
 
     async fn serve_log_import(
         &self,
-        request: Request<Streaming<v1::ServeLogImportRequest>>,
+        request: Call<Streaming<ServeLogImportRequest>>,
     ) -> RpcResult<Self::ServeLogImportStream> {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         Ok(Response::new(leader.log_transfers.receive(request.into_inner()).await?))
@@ -119,30 +118,24 @@ impl AgentService for Api {
 
     async fn serve_image_tasks(
         &self,
-        request: Request<Streaming<v1::ServeImageTasksRequest>>,
+        request: Call<Streaming<ServeImageTasksRequest>>,
     ) -> RpcResult<Self::ServeImageTasksStream> {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         Ok(Response::new(leader.images.agents.receive(request.into_inner()).await?))
     }
 
-    async fn fetch_image(
-        &self,
-        request: Request<v1::FetchImageRequest>,
-    ) -> RpcResult<v1::FetchImageResponse> {
-        let v1::FetchImageRequest { node_id, reference } = request.into_inner();
+    async fn fetch_image(&self, request: Call<FetchImageRequest>) -> RpcResult<FetchImageResponse> {
+        let FetchImageRequest { node_id, reference } = request.into_inner();
         check_node(&node_id)?;
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         let node = node_id.parse().ok().filter(|node| leader.images.may_fetch(*node, &reference));
         let node =
             node.ok_or_else(|| Status::permission_denied("no instance on this node uses the image"))?;
         let manifest = leader.images.fetch_step(node, &reference).await.map_err(CallError::from)?;
-        Ok(Response::new(v1::FetchImageResponse { manifest: manifest.as_ref().map(Into::into) }))
+        Ok(Response::new(FetchImageResponse { manifest: manifest.as_ref().map(Into::into) }))
     }
 
-    async fn fetch_config(
-        &self,
-        request: Request<v1::FetchConfigRequest>,
-    ) -> RpcResult<v1::FetchConfigResponse> {
+    async fn fetch_config(&self, request: Call<FetchConfigRequest>) -> RpcResult<FetchConfigResponse> {
         let request = request.into_inner();
         check_node(&request.node_id)?;
         self.leader.services().await.ok_or(CallError::NoLeader)?;
@@ -155,14 +148,14 @@ impl AgentService for Api {
         let content = content.ok_or_else(|| {
             Status::permission_denied("this config is not used by any route or by any instance on this node")
         })?;
-        Ok(Response::new(v1::FetchConfigResponse { content: content.to_vec().into() }))
+        Ok(Response::new(FetchConfigResponse { content: content.to_vec().into() }))
     }
 
     async fn arbitrate_mirror(
         &self,
-        request: Request<v1::ArbitrateMirrorRequest>,
-    ) -> RpcResult<v1::ArbitrateMirrorResponse> {
-        let v1::ArbitrateMirrorRequest { node_id, mirror, request } = request.into_inner();
+        request: Call<ArbitrateMirrorRequest>,
+    ) -> RpcResult<ArbitrateMirrorResponse> {
+        let ArbitrateMirrorRequest { node_id, mirror, request } = request.into_inner();
         check_node(&node_id)?;
         self.leader.services().await.ok_or(CallError::NoLeader)?;
         let parsed =
@@ -171,14 +164,14 @@ impl AgentService for Api {
         let response = mirrors::arbitrate(&self.store, (&mirror, node), request).await?;
         let response =
             serde_json::to_string(&response).map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(v1::ArbitrateMirrorResponse { response }))
+        Ok(Response::new(ArbitrateMirrorResponse { response }))
     }
 
     type ServeExecStream = ReceiverStream<Result<v1::ServeExecResponse, Status>>;
 
     async fn serve_exec(
         &self,
-        request: Request<Streaming<v1::ServeExecRequest>>,
+        request: Call<Streaming<ServeExecRequest>>,
     ) -> RpcResult<Self::ServeExecStream> {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         Ok(Response::new(leader.exec.receive(request.into_inner()).await?))
@@ -188,7 +181,7 @@ impl AgentService for Api {
 
     async fn serve_volume_task(
         &self,
-        request: Request<Streaming<v1::ServeVolumeTaskRequest>>,
+        request: Call<Streaming<ServeVolumeTaskRequest>>,
     ) -> RpcResult<Self::ServeVolumeTaskStream> {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         Ok(Response::new(leader.volumes.streams.receive(request.into_inner()).await?))
@@ -197,11 +190,7 @@ impl AgentService for Api {
 
 /// A node may fetch the configs and secrets that its own instances refer to, and route certificates, which every node
 /// serves. All other requests are denied.
-fn config_of(
-    state: &ClusterState,
-    security: &Security,
-    request: &v1::FetchConfigRequest,
-) -> Option<ConfigBytes> {
+fn config_of(state: &ClusterState, security: &Security, request: &FetchConfigRequest) -> Option<ConfigBytes> {
     let (node, id) = (request.node_id.parse().ok()?, request.config_id.parse().ok()?);
     if request.instance_id.is_empty() {
         state.node(node)?;
@@ -231,11 +220,7 @@ fn config_of(
 }
 
 /// A node may fetch a registry's credentials only if one of its instances uses an image from that registry.
-fn login_of(
-    state: &ClusterState,
-    security: &Security,
-    request: &v1::FetchConfigRequest,
-) -> Option<ConfigBytes> {
+fn login_of(state: &ClusterState, security: &Security, request: &FetchConfigRequest) -> Option<ConfigBytes> {
     let (node, image) = (request.node_id.parse().ok()?, &request.registry_login_for);
     let mut specs = state.instances_on(node).filter_map(|instance| state.spec_of(instance));
     specs.find(|spec| spec.container.image == *image)?;

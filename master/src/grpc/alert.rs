@@ -26,12 +26,19 @@ use skein_master_state::{
 use skein_os::settings::with_causes;
 use skein_proto::{
     convert::{duration_from_wire, timestamp_from_wire},
-    v1::{self, alert_service_client::AlertServiceClient, alert_service_server::AlertService},
+    v1::{
+        self, CreateSilenceRequest, CreateSilenceResponse, ExpireSilenceRequest, ExpireSilenceResponse,
+        GetAlertConfigRequest, GetAlertConfigResponse, ListAlertsRequest, ListAlertsResponse,
+        ListRulesRequest, ListRulesResponse, ListSilencesRequest, ListSilencesResponse,
+        SetAlertConfigRequest, SetAlertConfigResponse, TestReceiverRequest, TestReceiverResponse,
+        UpdateAlertConfigRequest, UpdateAlertConfigResponse, alert_service_client::AlertServiceClient,
+        alert_service_server::AlertService,
+    },
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{decode, forward_to_leader::on_leader, read, write::RequestValidator},
     response::view,
 };
@@ -46,10 +53,7 @@ const MAX_TEXT: usize = 1_024;
 
 #[tonic::async_trait]
 impl AlertService for Api {
-    async fn list_alerts(
-        &self,
-        request: Request<v1::ListAlertsRequest>,
-    ) -> RpcResult<v1::ListAlertsResponse> {
+    async fn list_alerts(&self, request: Call<ListAlertsRequest>) -> RpcResult<ListAlertsResponse> {
         let request = request.into_inner();
         let matchers = matchers(&request.matchers).map_err(CallError::from)?;
         let state = read::complete_state(&self.store, request.consistency).await?;
@@ -60,24 +64,24 @@ impl AlertService for Api {
         };
         let alerts =
             visible.alerts().alerts().filter(fits).map(|alert| shown(alerts, alert, &muted)).collect();
-        Ok(Response::new(v1::ListAlertsResponse { alerts }))
+        Ok(Response::new(ListAlertsResponse { alerts }))
     }
 
-    async fn list_rules(&self, request: Request<v1::ListRulesRequest>) -> RpcResult<v1::ListRulesResponse> {
+    async fn list_rules(&self, request: Call<ListRulesRequest>) -> RpcResult<ListRulesResponse> {
         let leader = on_leader!(self, AlertServiceClient::list_rules(&request));
         Ok(Response::new(rules(read::snapshot(&self.store).alerts(), &leader.alerts)))
     }
 
     async fn get_alert_config(
         &self,
-        request: Request<v1::GetAlertConfigRequest>,
-    ) -> RpcResult<v1::GetAlertConfigResponse> {
+        request: Call<GetAlertConfigRequest>,
+    ) -> RpcResult<GetAlertConfigResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
         let mut config = AlertConfig::clone(state.alerts().config());
         if !current_call::caller().is(Role::Operator) {
             config.receivers.iter_mut().for_each(|receiver| receiver.kind.redact());
         }
-        Ok(Response::new(v1::GetAlertConfigResponse {
+        Ok(Response::new(GetAlertConfigResponse {
             config: Some((&config).into()),
             etag: view::etag(state.alerts().modified_revision()),
         }))
@@ -85,8 +89,8 @@ impl AlertService for Api {
 
     async fn set_alert_config(
         &self,
-        request: Request<v1::SetAlertConfigRequest>,
-    ) -> RpcResult<v1::SetAlertConfigResponse> {
+        request: Call<SetAlertConfigRequest>,
+    ) -> RpcResult<SetAlertConfigResponse> {
         let request = request.into_inner();
         let mut checks = RequestValidator::default();
         let expected = checks.etag(&request.etag);
@@ -95,29 +99,26 @@ impl AlertService for Api {
         let write =
             checks.write(request.request_id, request.validate_only, &body).map_err(CallError::from)?;
         let Some(config) = config.map(Arc::new) else {
-            return Ok(Response::new(v1::SetAlertConfigResponse::default()));
+            return Ok(Response::new(SetAlertConfigResponse::default()));
         };
         // A secret may have just been created through another master.
         self.linearizable_state().await?;
         check_credentials(&config, &self.credentials).map_err(CallError::from)?;
         let written = write.run(&self.store, CommandKind::ConfigureAlerts { expected, config }).await?;
         let etag = view::etag(written.state.alerts().modified_revision());
-        Ok(Response::new(v1::SetAlertConfigResponse { etag }))
+        Ok(Response::new(SetAlertConfigResponse { etag }))
     }
 
     async fn update_alert_config(
         &self,
-        request: Request<v1::UpdateAlertConfigRequest>,
-    ) -> RpcResult<v1::UpdateAlertConfigResponse> {
+        request: Call<UpdateAlertConfigRequest>,
+    ) -> RpcResult<UpdateAlertConfigResponse> {
         let written = edit::update(self, request.into_inner()).await?;
         let etag = view::etag(written.state.alerts().modified_revision());
-        Ok(Response::new(v1::UpdateAlertConfigResponse { etag }))
+        Ok(Response::new(UpdateAlertConfigResponse { etag }))
     }
 
-    async fn create_silence(
-        &self,
-        request: Request<v1::CreateSilenceRequest>,
-    ) -> RpcResult<v1::CreateSilenceResponse> {
+    async fn create_silence(&self, request: Call<CreateSilenceRequest>) -> RpcResult<CreateSilenceResponse> {
         let request = request.into_inner();
         let mut checks = RequestValidator::default();
         let body = format!("{:?} {:?}", request.silence, request.lasts);
@@ -126,26 +127,18 @@ impl AlertService for Api {
             wire.and_then(|wire| silence(wire, request.lasts, self.store.now(), &mut checks)).map(Arc::new);
         let write =
             checks.write(request.request_id, false, &("create_silence", body)).map_err(CallError::from)?;
-        let Some(silence) = silence else { return Ok(Response::new(v1::CreateSilenceResponse::default())) };
+        let Some(silence) = silence else { return Ok(Response::new(CreateSilenceResponse::default())) };
         let written = write.run(&self.store, CommandKind::CreateSilence { silence }).await?;
-        Ok(Response::new(v1::CreateSilenceResponse {
-            silence: made(&written.outcome, written.state.alerts()),
-        }))
+        Ok(Response::new(CreateSilenceResponse { silence: made(&written.outcome, written.state.alerts()) }))
     }
 
-    async fn list_silences(
-        &self,
-        request: Request<v1::ListSilencesRequest>,
-    ) -> RpcResult<v1::ListSilencesResponse> {
+    async fn list_silences(&self, request: Call<ListSilencesRequest>) -> RpcResult<ListSilencesResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
         let silences = state.alerts().silences().map(|silence| silence.as_ref().into()).collect();
-        Ok(Response::new(v1::ListSilencesResponse { silences }))
+        Ok(Response::new(ListSilencesResponse { silences }))
     }
 
-    async fn expire_silence(
-        &self,
-        request: Request<v1::ExpireSilenceRequest>,
-    ) -> RpcResult<v1::ExpireSilenceResponse> {
+    async fn expire_silence(&self, request: Call<ExpireSilenceRequest>) -> RpcResult<ExpireSilenceResponse> {
         let request = request.into_inner();
         let mut checks = RequestValidator::default();
         let id = request.id.parse::<SilenceId>().ok();
@@ -154,17 +147,12 @@ impl AlertService for Api {
         }
         let body = ("expire_silence", &request.id);
         let write = checks.write(request.request_id, false, &body).map_err(CallError::from)?;
-        let Some(id) = id else { return Ok(Response::new(v1::ExpireSilenceResponse::default())) };
+        let Some(id) = id else { return Ok(Response::new(ExpireSilenceResponse::default())) };
         let written = write.run(&self.store, CommandKind::ExpireSilence { id }).await?;
-        Ok(Response::new(v1::ExpireSilenceResponse {
-            silence: made(&written.outcome, written.state.alerts()),
-        }))
+        Ok(Response::new(ExpireSilenceResponse { silence: made(&written.outcome, written.state.alerts()) }))
     }
 
-    async fn test_receiver(
-        &self,
-        request: Request<v1::TestReceiverRequest>,
-    ) -> RpcResult<v1::TestReceiverResponse> {
+    async fn test_receiver(&self, request: Call<TestReceiverRequest>) -> RpcResult<TestReceiverResponse> {
         current_call::record_changed_object(|| format!("receiver {}", request.get_ref().receiver));
         decode::reference("receiver", &request.get_ref().receiver).map_err(CallError::from)?;
         let leader = on_leader!(self, AlertServiceClient::test_receiver(&request));
@@ -173,7 +161,7 @@ impl AlertService for Api {
         let notice = test_notice(&self.store.snapshot().alerts().clone(), &name, now)?;
         let told = leader.alerts.notifier.send_notification(&notice, now).await;
         let problem = told.err().map(|error| with_causes(&error)).unwrap_or_default();
-        Ok(Response::new(v1::TestReceiverResponse { problem }))
+        Ok(Response::new(TestReceiverResponse { problem }))
     }
 }
 
@@ -200,7 +188,7 @@ fn shown(alerts: &AlertingState, alert: &Alert, muted: &BTreeMap<LabelSet, Suppr
     wire
 }
 
-fn rules(alerts: &AlertingState, leader: &LeaderAlerts) -> v1::ListRulesResponse {
+fn rules(alerts: &AlertingState, leader: &LeaderAlerts) -> ListRulesResponse {
     let facts = leader.facts();
     let mut counts: BTreeMap<&str, (u32, u32)> = BTreeMap::new();
     for alert in alerts.alerts() {
@@ -227,7 +215,7 @@ fn rules(alerts: &AlertingState, leader: &LeaderAlerts) -> v1::ListRulesResponse
             problem: tally.problem.map(visible).unwrap_or_default(),
         }
     });
-    v1::ListRulesResponse { rules: rules.collect(), receivers: receivers.collect() }
+    ListRulesResponse { rules: rules.collect(), receivers: receivers.collect() }
 }
 
 const fn kind(kind: &ReceiverKind) -> &'static str {

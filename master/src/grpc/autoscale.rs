@@ -23,13 +23,15 @@ use skein_os::clock;
 use skein_proto::{
     convert::{duration_from_wire, timestamp_from_wire, timestamp_to_wire},
     v1::{
-        self, autoscale_service_client::AutoscaleServiceClient, autoscale_service_server::AutoscaleService,
+        self, AutoscaleStatusRequest, AutoscaleStatusResponse, EvaluateRequest, EvaluateResponse,
+        ExplainAutoscaleRequest, ExplainAutoscaleResponse, ListDecisionsRequest, ListDecisionsResponse,
+        autoscale_service_client::AutoscaleServiceClient, autoscale_service_server::AutoscaleService,
     },
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{decode, forward_to_leader::on_leader, read},
 };
 use crate::{blocking, current_call, status::CallError};
@@ -47,28 +49,22 @@ const PERIOD: Duration = Duration::from_secs(15);
 
 #[tonic::async_trait]
 impl AutoscaleService for Api {
-    async fn evaluate(&self, request: Request<v1::EvaluateRequest>) -> RpcResult<v1::EvaluateResponse> {
+    async fn evaluate(&self, request: Call<EvaluateRequest>) -> RpcResult<EvaluateResponse> {
         let wire = request.into_inner();
         let answer = blocking::run(move || EvaluationInput::read(wire).map(|asked| asked.answer())).await;
         Ok(Response::new(answer.map_err(CallError::from)?))
     }
 
-    async fn status(
-        &self,
-        request: Request<v1::AutoscaleStatusRequest>,
-    ) -> RpcResult<v1::AutoscaleStatusResponse> {
+    async fn status(&self, request: Call<AutoscaleStatusRequest>) -> RpcResult<AutoscaleStatusResponse> {
         let leader = on_leader!(self, AutoscaleServiceClient::status(&request));
         let state = read::snapshot(&self.store);
         let reference = request.into_inner().service;
         let services = scaling::status(&state, &leader.autoscaler.keeper(), &reference);
         let services = services.map_err(CallError::from)?;
-        Ok(Response::new(v1::AutoscaleStatusResponse { services }))
+        Ok(Response::new(AutoscaleStatusResponse { services }))
     }
 
-    async fn list_decisions(
-        &self,
-        request: Request<v1::ListDecisionsRequest>,
-    ) -> RpcResult<v1::ListDecisionsResponse> {
+    async fn list_decisions(&self, request: Call<ListDecisionsRequest>) -> RpcResult<ListDecisionsResponse> {
         let request = request.into_inner();
         decode::reference("service", &request.service).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
@@ -76,10 +72,7 @@ impl AutoscaleService for Api {
         Ok(Response::new(scaling::decisions(&state, &service)))
     }
 
-    async fn explain(
-        &self,
-        request: Request<v1::ExplainAutoscaleRequest>,
-    ) -> RpcResult<v1::ExplainAutoscaleResponse> {
+    async fn explain(&self, request: Call<ExplainAutoscaleRequest>) -> RpcResult<ExplainAutoscaleResponse> {
         decode::reference("service", &request.get_ref().service).map_err(CallError::from)?;
         let leader = on_leader!(self, AutoscaleServiceClient::explain(&request));
         let request = request.into_inner();
@@ -134,7 +127,7 @@ struct EvaluationInput {
 }
 
 impl EvaluationInput {
-    fn read(wire: v1::EvaluateRequest) -> Result<Self, Violations> {
+    fn read(wire: EvaluateRequest) -> Result<Self, Violations> {
         let mut reader = EvaluateFieldReader::default();
         let policy = wire.policy.map(AutoscalePolicy::try_from);
         let policy = policy.unwrap_or_else(|| Err(Violations::of("policy", "is required")));
@@ -172,7 +165,7 @@ impl EvaluationInput {
         reader.found.into_result(asked)
     }
 
-    fn answer(&self) -> v1::EvaluateResponse {
+    fn answer(&self) -> EvaluateResponse {
         let question = DecisionInput {
             asleep: self.asleep,
             foreseen: self.foreseen.as_ref(),
@@ -387,8 +380,8 @@ fn response(
     policy: &AutoscalePolicy,
     decision: &Decision,
     foreseen: Option<&PredictedDemand>,
-) -> v1::EvaluateResponse {
-    v1::EvaluateResponse {
+) -> EvaluateResponse {
+    EvaluateResponse {
         replicas: decision.replicas,
         reason: decision.reason.name().to_owned(),
         wish: decision.wish,

@@ -14,10 +14,10 @@ use skein_proto::{
     convert::{duration_from_wire, duration_to_wire},
     v1::{self, balance_service_client::BalanceServiceClient, balance_service_server::BalanceService},
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{forward_to_leader::on_leader, read},
 };
 use crate::{
@@ -31,10 +31,7 @@ const NAMED_NODES: usize = 3;
 
 #[tonic::async_trait]
 impl BalanceService for Api {
-    async fn get_balance(
-        &self,
-        request: Request<v1::GetBalanceRequest>,
-    ) -> RpcResult<v1::GetBalanceResponse> {
+    async fn get_balance(&self, request: Call<v1::GetBalanceRequest>) -> RpcResult<v1::GetBalanceResponse> {
         let leader = on_leader!(self, BalanceServiceClient::get_balance(&request));
         let request = request.into_inner();
         let window = request.window.map(|wire| duration_from_wire("window", wire)).transpose();

@@ -6,10 +6,10 @@ use skein_proto::v1::{
     self, certificate_service_client::CertificateServiceClient,
     certificate_service_server::CertificateService,
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{
         forward_to_leader::on_leader,
         read,
@@ -56,7 +56,7 @@ impl Api {
 impl CertificateService for Api {
     async fn list_certificates(
         &self,
-        request: Request<v1::ListCertificatesRequest>,
+        request: Call<v1::ListCertificatesRequest>,
     ) -> RpcResult<v1::ListCertificatesResponse> {
         let served = on_leader!(self, CertificateServiceClient::list_certificates(&request))
             .measurements
@@ -84,7 +84,7 @@ impl CertificateService for Api {
 
     async fn renew_certificate(
         &self,
-        request: Request<v1::RenewCertificateRequest>,
+        request: Call<v1::RenewCertificateRequest>,
     ) -> RpcResult<v1::RenewCertificateResponse> {
         let v1::RenewCertificateRequest { host, request_id, validate_only } = request.into_inner();
         let write =

@@ -12,16 +12,24 @@ use skein_master_planner::orchestrator::dry_run::{self, PredictedMove};
 use skein_master_state::{ClusterState, CommandKind};
 use skein_proto::{
     convert::duration_to_wire,
-    v1::{self, cluster_service_client::ClusterServiceClient, cluster_service_server::ClusterService},
+    v1::{
+        self, AddMasterRequest, AddMasterResponse, DiagnoseRequest, DiagnoseResponse,
+        GetClusterConfigRequest, GetClusterConfigResponse, GetEntryPointRequest, GetEntryPointResponse,
+        GetMemberStatusRequest, GetMemberStatusResponse, GetStatusRequest, GetStatusResponse,
+        RebalanceRequest, RebalanceResponse, RemoveMasterRequest, RemoveMasterResponse, StopRebalanceRequest,
+        StopRebalanceResponse, TestEntryPointRequest, TestEntryPointResponse, TransferLeadershipRequest,
+        TransferLeadershipResponse, UpdateClusterConfigRequest, UpdateClusterConfigResponse,
+        cluster_service_client::ClusterServiceClient, cluster_service_server::ClusterService,
+    },
 };
 use tokio::time::timeout;
 use tonic::{
-    Request, Response,
+    Response,
     transport::{Channel, Endpoint},
 };
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{decode, read, write::RequestValidator},
     response::view,
 };
@@ -42,10 +50,10 @@ fn effective(config: &skein_common::cluster::ClusterConfig) -> v1::ClusterConfig
 
 #[tonic::async_trait]
 impl ClusterService for Api {
-    async fn get_status(&self, _request: Request<v1::GetStatusRequest>) -> RpcResult<v1::GetStatusResponse> {
+    async fn get_status(&self, _request: Call<GetStatusRequest>) -> RpcResult<GetStatusResponse> {
         let upgrade_waits_for = self.store.upgrade_waits_for().await;
         let status = self.store.status();
-        Ok(Response::new(v1::GetStatusResponse {
+        Ok(Response::new(GetStatusResponse {
             cluster_id: self.store.snapshot().cluster_id().map(|id| id.to_string()).unwrap_or_default(),
             members: self.members(),
             leader: status.leader.unwrap_or_default(),
@@ -67,52 +75,46 @@ impl ClusterService for Api {
 
     async fn get_member_status(
         &self,
-        request: Request<v1::GetMemberStatusRequest>,
-    ) -> RpcResult<v1::GetMemberStatusResponse> {
+        request: Call<GetMemberStatusRequest>,
+    ) -> RpcResult<GetMemberStatusResponse> {
         let member = self.member(&request.into_inner().name, "name")?;
         let (status, problem) = match self.status_of(&member).await {
             Ok(status) => (Some(status), String::new()),
             Err(problem) => (None, problem),
         };
-        Ok(Response::new(v1::GetMemberStatusResponse { status, problem }))
+        Ok(Response::new(GetMemberStatusResponse { status, problem }))
     }
 
-    async fn diagnose(&self, request: Request<v1::DiagnoseRequest>) -> RpcResult<v1::DiagnoseResponse> {
+    async fn diagnose(&self, request: Call<DiagnoseRequest>) -> RpcResult<DiagnoseResponse> {
         let findings = diagnosis::findings(self, request.into_inner().consistency).await?;
-        Ok(Response::new(v1::DiagnoseResponse { findings }))
+        Ok(Response::new(DiagnoseResponse { findings }))
     }
 
-    async fn get_entry_point(
-        &self,
-        request: Request<v1::GetEntryPointRequest>,
-    ) -> RpcResult<v1::GetEntryPointResponse> {
+    async fn get_entry_point(&self, request: Call<GetEntryPointRequest>) -> RpcResult<GetEntryPointResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
         Ok(Response::new(entry_point::status(&state)))
     }
 
     async fn test_entry_point(
         &self,
-        request: Request<v1::TestEntryPointRequest>,
-    ) -> RpcResult<v1::TestEntryPointResponse> {
+        request: Call<TestEntryPointRequest>,
+    ) -> RpcResult<TestEntryPointResponse> {
         current_call::record_changed_object(|| "entry point".to_owned());
         let problem = self.try_entry_point(request.into_inner()).await?.err().unwrap_or_default();
-        Ok(Response::new(v1::TestEntryPointResponse { problem }))
+        Ok(Response::new(TestEntryPointResponse { problem }))
     }
 
-    async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> RpcResult<v1::AddMasterResponse> {
+    async fn add_master(&self, request: Call<AddMasterRequest>) -> RpcResult<AddMasterResponse> {
         let request = request.into_inner();
         current_call::record_changed_object(|| format!("master {}", request.name));
         check_master(&request).map_err(CallError::from)?;
-        let v1::AddMasterRequest { name, api_address, cluster_address } = request;
+        let AddMasterRequest { name, api_address, cluster_address } = request;
         let master = MemberNode { name, api_address, cluster_address };
         self.store.add_master(master).await.map_err(CallError::from)?;
-        Ok(Response::new(v1::AddMasterResponse { members: self.members() }))
+        Ok(Response::new(AddMasterResponse { members: self.members() }))
     }
 
-    async fn remove_master(
-        &self,
-        request: Request<v1::RemoveMasterRequest>,
-    ) -> RpcResult<v1::RemoveMasterResponse> {
+    async fn remove_master(&self, request: Call<RemoveMasterRequest>) -> RpcResult<RemoveMasterResponse> {
         let name = request.into_inner().name;
         current_call::record_changed_object(|| format!("master {name}"));
         check_name(&name).map_err(CallError::from)?;
@@ -121,26 +123,26 @@ impl ClusterService for Api {
         let _ = self.store.linearize().await;
         let removed = self.members().iter().any(|member| member.name == name);
         self.store.remove_master(&name).await.map_err(CallError::from)?;
-        Ok(Response::new(v1::RemoveMasterResponse { members: self.members(), removed }))
+        Ok(Response::new(RemoveMasterResponse { members: self.members(), removed }))
     }
 
     async fn transfer_leadership(
         &self,
-        request: Request<v1::TransferLeadershipRequest>,
-    ) -> RpcResult<v1::TransferLeadershipResponse> {
+        request: Call<TransferLeadershipRequest>,
+    ) -> RpcResult<TransferLeadershipResponse> {
         let to = request.into_inner().to;
         let to = (!to.is_empty()).then_some(to.as_str());
         let leader = self.store.transfer_leadership(to).await.map_err(CallError::from)?;
-        Ok(Response::new(v1::TransferLeadershipResponse { leader: leader.unwrap_or_default() }))
+        Ok(Response::new(TransferLeadershipResponse { leader: leader.unwrap_or_default() }))
     }
 
     async fn get_cluster_config(
         &self,
-        request: Request<v1::GetClusterConfigRequest>,
-    ) -> RpcResult<v1::GetClusterConfigResponse> {
+        request: Call<GetClusterConfigRequest>,
+    ) -> RpcResult<GetClusterConfigResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
         let settings = state.settings();
-        Ok(Response::new(v1::GetClusterConfigResponse {
+        Ok(Response::new(GetClusterConfigResponse {
             config: Some(settings.config.as_ref().into()),
             effective: Some(effective(&settings.config)),
             etag: view::etag(settings.modified_revision),
@@ -150,8 +152,8 @@ impl ClusterService for Api {
 
     async fn update_cluster_config(
         &self,
-        request: Request<v1::UpdateClusterConfigRequest>,
-    ) -> RpcResult<v1::UpdateClusterConfigResponse> {
+        request: Call<UpdateClusterConfigRequest>,
+    ) -> RpcResult<UpdateClusterConfigResponse> {
         let mut request = request.into_inner();
         let replaces_all = request.update_mask.as_ref().is_none_or(|mask| mask.paths.is_empty());
         if let Some(config) = request.config.as_mut().filter(|_| replaces_all) {
@@ -161,14 +163,14 @@ impl ClusterService for Api {
         let (change, expected, write) = decode::update_cluster_config(request).map_err(CallError::from)?;
         let written = self.change_settings(change, expected, &write).await?;
         let settings = written.state.settings();
-        Ok(Response::new(v1::UpdateClusterConfigResponse {
+        Ok(Response::new(UpdateClusterConfigResponse {
             config: Some(settings.config.as_ref().into()),
             effective: Some(effective(&settings.config)),
             etag: view::etag(settings.modified_revision),
         }))
     }
 
-    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> RpcResult<v1::RebalanceResponse> {
+    async fn rebalance(&self, request: Call<RebalanceRequest>) -> RpcResult<RebalanceResponse> {
         let (wanted, write) = decode::rebalance(request.into_inner()).map_err(CallError::from)?;
         let decode::DecodedRebalance { service, goal } = wanted;
         let service = match service {
@@ -187,20 +189,17 @@ impl ClusterService for Api {
             write.run(&self.store, CommandKind::Rebalance { goal, service }).await?.state
         };
         let run = now.settings().rebalance.as_ref().map(v1::RebalanceRun::from);
-        Ok(Response::new(v1::RebalanceResponse { moves, run }))
+        Ok(Response::new(RebalanceResponse { moves, run }))
     }
 
-    async fn stop_rebalance(
-        &self,
-        request: Request<v1::StopRebalanceRequest>,
-    ) -> RpcResult<v1::StopRebalanceResponse> {
+    async fn stop_rebalance(&self, request: Call<StopRebalanceRequest>) -> RpcResult<StopRebalanceResponse> {
         let write = RequestValidator::default()
             .write(request.into_inner().request_id, false, &"stop_rebalance")
             .map_err(CallError::from)?;
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         let stopped = state.settings().rebalance.is_some();
         write.run(&self.store, CommandKind::StopRebalance).await?;
-        Ok(Response::new(v1::StopRebalanceResponse { stopped }))
+        Ok(Response::new(StopRebalanceResponse { stopped }))
     }
 }
 
@@ -229,10 +228,10 @@ impl Api {
         Ok(ClusterServiceClient::new(self.security.trust().connect_lazy(&endpoint)))
     }
 
-    async fn status_of(&self, member: &v1::Member) -> Result<v1::GetStatusResponse, String> {
+    async fn status_of(&self, member: &v1::Member) -> Result<GetStatusResponse, String> {
         let mut client = self.client_of(member)?;
         let response =
-            timeout(STATUS_WITHIN, client.get_status(forwarded_request(v1::GetStatusRequest {}))).await;
+            timeout(STATUS_WITHIN, client.get_status(forwarded_request(GetStatusRequest {}))).await;
         let response = response.map_err(|_| format!("no response within {STATUS_WITHIN:?}"))?;
         response.map(Response::into_inner).map_err(|status| status.message().to_owned())
     }
@@ -244,7 +243,7 @@ impl Api {
     }
 }
 
-fn check_master(request: &v1::AddMasterRequest) -> Result<(), Violations> {
+fn check_master(request: &AddMasterRequest) -> Result<(), Violations> {
     let mut found = check_name(&request.name).err().unwrap_or_default();
     for (field, address) in
         [("api_address", &request.api_address), ("cluster_address", &request.cluster_address)]

@@ -11,12 +11,16 @@ use skein_common::{
 use skein_master_state::{ClusterState, CommandKind, CommandOutcome, Rejection, command::ObjectKind};
 use skein_proto::{
     convert::timestamp_to_wire,
-    v1::{self, config_service_server::ConfigService},
+    v1::{
+        self, CreateConfigRequest, CreateConfigResponse, DeleteConfigRequest, DeleteConfigResponse,
+        GetConfigRequest, GetConfigResponse, ListConfigsRequest, ListConfigsResponse,
+        config_service_server::ConfigService,
+    },
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     access::secret::granted_stack,
     request::{decode, read, write::RequestValidator},
     response::page::PageRequest,
@@ -25,10 +29,7 @@ use crate::{current_call, status::CallError};
 
 #[tonic::async_trait]
 impl ConfigService for Api {
-    async fn create_config(
-        &self,
-        request: Request<v1::CreateConfigRequest>,
-    ) -> RpcResult<v1::CreateConfigResponse> {
+    async fn create_config(&self, request: Call<CreateConfigRequest>) -> RpcResult<CreateConfigResponse> {
         let (mut request, caller) = (request.into_inner(), current_call::caller());
         if let Some(spec) = request.spec.as_mut().filter(|_| !caller.is(Role::Operator))
             && let Some(stack) = granted_stack(&caller, &spec.name)
@@ -42,7 +43,7 @@ impl ConfigService for Api {
         }
         let write = checks.write(request.request_id, request.validate_only, &("create_config", &spec));
         let write = write.map_err(CallError::from)?;
-        let Some(spec) = spec else { return Ok(Response::new(v1::CreateConfigResponse::default())) };
+        let Some(spec) = spec else { return Ok(Response::new(CreateConfigResponse::default())) };
         let id = ConfigId::from_random(rand::random());
         let written = write.run(&self.store, CommandKind::CreateConfig { id, spec }).await?;
         // A retry may arrive after the config was deleted.
@@ -54,10 +55,10 @@ impl ConfigService for Api {
         if write.validate_only {
             config.id.clear();
         }
-        Ok(Response::new(v1::CreateConfigResponse { config: Some(config) }))
+        Ok(Response::new(CreateConfigResponse { config: Some(config) }))
     }
 
-    async fn get_config(&self, request: Request<v1::GetConfigRequest>) -> RpcResult<v1::GetConfigResponse> {
+    async fn get_config(&self, request: Call<GetConfigRequest>) -> RpcResult<GetConfigResponse> {
         let request = request.into_inner();
         decode::reference("config", &request.config).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
@@ -67,26 +68,20 @@ impl ConfigService for Api {
             spec.content = REDACTED.into();
         }
         let config = v1::Config { spec: Some(spec), users: state.config_users(config.id), ..view(&config) };
-        Ok(Response::new(v1::GetConfigResponse { config: Some(config) }))
+        Ok(Response::new(GetConfigResponse { config: Some(config) }))
     }
 
-    async fn list_configs(
-        &self,
-        request: Request<v1::ListConfigsRequest>,
-    ) -> RpcResult<v1::ListConfigsResponse> {
+    async fn list_configs(&self, request: Call<ListConfigsRequest>) -> RpcResult<ListConfigsResponse> {
         let request = request.into_inner();
         let page =
             PageRequest::decode(request.page_size, &request.page_token, "").map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let rest = state.configs().skip_while(|one| page.after.is_some_and(|after| one.id.get() <= after));
         let page = page.cut(rest, |config| config.id.get(), |config| view(config));
-        Ok(Response::new(v1::ListConfigsResponse { configs: page.items, next_page_token: page.next_token }))
+        Ok(Response::new(ListConfigsResponse { configs: page.items, next_page_token: page.next_token }))
     }
 
-    async fn delete_config(
-        &self,
-        request: Request<v1::DeleteConfigRequest>,
-    ) -> RpcResult<v1::DeleteConfigResponse> {
+    async fn delete_config(&self, request: Call<DeleteConfigRequest>) -> RpcResult<DeleteConfigResponse> {
         let request = request.into_inner();
         let mut checks = RequestValidator::default();
         let reference = checks.reference("config", request.config);
@@ -100,7 +95,7 @@ impl ConfigService for Api {
             Err(_) if write.original_outcome(&self.store.snapshot()).is_some() => {}
             Err(error) => return Err(error.into()),
         }
-        Ok(Response::new(v1::DeleteConfigResponse {}))
+        Ok(Response::new(DeleteConfigResponse {}))
     }
 }
 

@@ -7,11 +7,15 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::access::Caller;
 use skein_master_state::access::{AccessCommand, ConsoleSession, Token, TokenKind};
-use skein_proto::v1::{self, console_service_server::ConsoleService};
+use skein_proto::v1::{
+    self, CreateLoginCodeRequest, CreateLoginCodeResponse, EndSessionRequest, EndSessionResponse,
+    ReadComposeRequest, ReadComposeResponse, StartSessionRequest, StartSessionResponse, WatchClusterRequest,
+    console_service_server::ConsoleService,
+};
 use skein_security::{TokenPurpose, TokenText};
-use tonic::{Request, Response};
+use tonic::Response;
 
-use super::{Api, RpcResult, access::stored, request::read};
+use super::{Api, Call, RpcResult, access::stored, request::read};
 use crate::{
     blocking, current_call,
     status::{AccessError, CallError},
@@ -29,8 +33,8 @@ impl Api {
 impl ConsoleService for Api {
     async fn create_login_code(
         &self,
-        _request: Request<v1::CreateLoginCodeRequest>,
-    ) -> RpcResult<v1::CreateLoginCodeResponse> {
+        _request: Call<CreateLoginCodeRequest>,
+    ) -> RpcResult<CreateLoginCodeResponse> {
         let key = self.cluster_key()?;
         // A session that could create codes would never end.
         let parent = self.calling_token().filter(|token| token.session.is_none());
@@ -45,42 +49,30 @@ impl ConsoleService for Api {
         };
         record_session_change(&token);
         self.propose_for_machine(AccessCommand::CreateToken { token: Arc::new(token) }).await?;
-        Ok(Response::new(v1::CreateLoginCodeResponse { code: code.to_string() }))
+        Ok(Response::new(CreateLoginCodeResponse { code: code.to_string() }))
     }
 
-    async fn start_session(
-        &self,
-        request: Request<v1::StartSessionRequest>,
-    ) -> RpcResult<v1::StartSessionResponse> {
+    async fn start_session(&self, request: Call<StartSessionRequest>) -> RpcResult<StartSessionResponse> {
         let v1::LoginResponse { token, expires_at, .. } =
             self.redeem_login_token(&request.get_ref().code, Some(ConsoleSession::default())).await?;
-        Ok(Response::new(v1::StartSessionResponse { token, expires_at }))
+        Ok(Response::new(StartSessionResponse { token, expires_at }))
     }
 
-    async fn end_session(
-        &self,
-        _request: Request<v1::EndSessionRequest>,
-    ) -> RpcResult<v1::EndSessionResponse> {
+    async fn end_session(&self, _request: Call<EndSessionRequest>) -> RpcResult<EndSessionResponse> {
         if let Some(token) = self.calling_token().filter(|token| token.session.is_some()) {
             record_session_change(&token);
             self.propose_for_machine(AccessCommand::RevokeToken { digest: token.digest }).await?;
         }
-        Ok(Response::new(v1::EndSessionResponse {}))
+        Ok(Response::new(EndSessionResponse {}))
     }
 
     type WatchClusterStream = watch::CombinedWatch;
 
-    async fn watch_cluster(
-        &self,
-        request: Request<v1::WatchClusterRequest>,
-    ) -> RpcResult<Self::WatchClusterStream> {
+    async fn watch_cluster(&self, request: Call<WatchClusterRequest>) -> RpcResult<Self::WatchClusterStream> {
         Ok(Response::new(watch::start(self, request.into_inner()).await?))
     }
 
-    async fn read_compose(
-        &self,
-        request: Request<v1::ReadComposeRequest>,
-    ) -> RpcResult<v1::ReadComposeResponse> {
+    async fn read_compose(&self, request: Call<ReadComposeRequest>) -> RpcResult<ReadComposeResponse> {
         let stack = match compose::read(self, request.into_inner()).await? {
             Ok(stack) => stack,
             Err(findings) => return Ok(Response::new(compose::rejected(&findings))),

@@ -7,12 +7,14 @@ use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{ClusterState, Rejection, state::StateChange};
 use skein_proto::{
     convert::timestamp_from_wire,
-    v1::{self, event_service_server::EventService},
+    v1::{
+        self, ListEventsRequest, ListEventsResponse, WatchEventsRequest, event_service_server::EventService,
+    },
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::read,
     response::{
         page::PageRequest,
@@ -24,10 +26,7 @@ use crate::{outbox::OutboxStream, status::CallError};
 
 #[tonic::async_trait]
 impl EventService for Api {
-    async fn list_events(
-        &self,
-        request: Request<v1::ListEventsRequest>,
-    ) -> RpcResult<v1::ListEventsResponse> {
+    async fn list_events(&self, request: Call<ListEventsRequest>) -> RpcResult<ListEventsResponse> {
         let request = request.into_inner();
         let page = PageRequest::decode(request.page_size, &request.page_token, &request.subject)
             .map_err(CallError::from)?;
@@ -51,7 +50,7 @@ impl EventService for Api {
             |event| event.sequence,
             |event| view::event(event),
         );
-        Ok(Response::new(v1::ListEventsResponse {
+        Ok(Response::new(ListEventsResponse {
             events: page.items,
             next_page_token: page.next_token,
             revision: state.revision().0,
@@ -60,10 +59,7 @@ impl EventService for Api {
 
     type WatchEventsStream = OutboxStream<v1::WatchEventsResponse>;
 
-    async fn watch_events(
-        &self,
-        request: Request<v1::WatchEventsRequest>,
-    ) -> RpcResult<Self::WatchEventsStream> {
+    async fn watch_events(&self, request: Call<WatchEventsRequest>) -> RpcResult<Self::WatchEventsStream> {
         let request = request.into_inner();
         let topic = read::find(&self.store, |state| EventTopic::look(state, &request.subject)).await?;
         Ok(Response::new(self.watches.start(request.after_revision, topic).await?))

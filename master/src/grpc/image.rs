@@ -20,15 +20,17 @@ use skein_master_state::{
 use skein_proto::{
     convert::timestamp_to_wire,
     v1::{
-        self, image_service_client::ImageServiceClient, image_service_server::ImageService,
-        serve_image_tasks_response::Task,
+        self, DeleteImageRequest, DeleteImageResponse, ListImagesRequest, ListImagesResponse,
+        PushImageRequest, PushImageResponse, ResolveImageRequest, ResolveImageResponse,
+        WriteImageBlobRequest, WriteImageBlobResponse, image_service_client::ImageServiceClient,
+        image_service_server::ImageService, serve_image_tasks_response::Task,
     },
 };
 use skein_security::crypto::digest;
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{
         forward_to_leader::on_leader,
         write::{RequestValidator, WriteOptions},
@@ -48,10 +50,7 @@ const VERSION_DIGITS: usize = 16;
 
 #[tonic::async_trait]
 impl ImageService for Api {
-    async fn resolve_image(
-        &self,
-        request: Request<v1::ResolveImageRequest>,
-    ) -> RpcResult<v1::ResolveImageResponse> {
+    async fn resolve_image(&self, request: Call<ResolveImageRequest>) -> RpcResult<ResolveImageResponse> {
         let images = on_leader!(self, ImageServiceClient::resolve_image(&request)).images.clone();
         let request = request.into_inner();
         let constraints = decode_resolve(&request).map_err(CallError::from)?;
@@ -59,7 +58,7 @@ impl ImageService for Api {
         let state = self.linearizable_state().await?;
         let mut response = match state.image_by_name(&request.stack, &request.image) {
             Some(pushed) => {
-                let mut found = v1::ResolveImageResponse::default();
+                let mut found = ResolveImageResponse::default();
                 // Only a pull returns a name to the registry. The build may have left its tag on a node.
                 if request.remember && !request.pushed_only {
                     found = images.resolve(&request.image, &constraints, TagSource::Registry).await;
@@ -72,7 +71,7 @@ impl ImageService for Api {
             None if request.reuse_known
                 && let Some(reference) = state.project_digest(&request.stack, &request.image) =>
             {
-                v1::ResolveImageResponse { reference: reference.to_owned(), ..Default::default() }
+                ResolveImageResponse { reference: reference.to_owned(), ..Default::default() }
             }
             None => {
                 let source = match state.uses_registry(&request.stack, &request.image) {
@@ -83,11 +82,11 @@ impl ImageService for Api {
                 match (request.pushed_only, source) {
                     (false, _) => images.resolve(&request.image, &constraints, source).await,
                     (true, TagSource::Nodes) => images.resolve_on_nodes(&request.image, &constraints).await,
-                    (true, _) => v1::ResolveImageResponse::default(),
+                    (true, _) => ResolveImageResponse::default(),
                 }
             }
         };
-        let v1::ResolveImageRequest { stack, image, remember, .. } = request;
+        let ResolveImageRequest { stack, image, remember, .. } = request;
         if remember && response.reference.contains('@') {
             let command = ImageCommand::Remember { stack, reference: response.reference.clone() };
             WriteOptions::default().run(&self.store, CommandKind::Image(command)).await?;
@@ -98,7 +97,7 @@ impl ImageService for Api {
         Ok(Response::new(response))
     }
 
-    async fn push_image(&self, request: Request<v1::PushImageRequest>) -> RpcResult<v1::PushImageResponse> {
+    async fn push_image(&self, request: Call<PushImageRequest>) -> RpcResult<PushImageResponse> {
         let images = on_leader!(self, ImageServiceClient::push_image(&request)).images.clone();
         let spec = decode_push(request.into_inner()).map_err(CallError::from)?;
         Ok(Response::new(self.advance_push(&images, Arc::new(spec)).await?))
@@ -106,21 +105,18 @@ impl ImageService for Api {
 
     async fn write_image_blob(
         &self,
-        request: Request<v1::WriteImageBlobRequest>,
-    ) -> RpcResult<v1::WriteImageBlobResponse> {
+        request: Call<WriteImageBlobRequest>,
+    ) -> RpcResult<WriteImageBlobResponse> {
         current_call::record(|details| details.is_preparatory = true);
         authorize_images(&current_call::caller(), &request.get_ref().stack).map_err(CallError::from)?;
         let images = on_leader!(self, ImageServiceClient::write_image_blob(&request)).images.clone();
         let (node, chunk) = decode_write(request.into_inner()).map_err(CallError::from)?;
         let written = images.agents.run(node, Task::WriteBlob(chunk)).await.map_err(CallError::from)?;
-        Ok(Response::new(v1::WriteImageBlobResponse { offset: written.offset }))
+        Ok(Response::new(WriteImageBlobResponse { offset: written.offset }))
     }
 
-    async fn list_images(
-        &self,
-        request: Request<v1::ListImagesRequest>,
-    ) -> RpcResult<v1::ListImagesResponse> {
-        let v1::ListImagesRequest { stack, page_size, page_token } = request.into_inner();
+    async fn list_images(&self, request: Call<ListImagesRequest>) -> RpcResult<ListImagesResponse> {
+        let ListImagesRequest { stack, page_size, page_token } = request.into_inner();
         let page = PageRequest::decode(page_size, &page_token, &stack).map_err(CallError::from)?;
         let state = self.linearizable_state().await?;
         let mut images: Vec<_> = state
@@ -135,14 +131,11 @@ impl ImageService for Api {
             |image| image.pushed_revision.0,
             |image| view(&state, &users, image),
         );
-        Ok(Response::new(v1::ListImagesResponse { images: page.items, next_page_token: page.next_token }))
+        Ok(Response::new(ListImagesResponse { images: page.items, next_page_token: page.next_token }))
     }
 
-    async fn delete_image(
-        &self,
-        request: Request<v1::DeleteImageRequest>,
-    ) -> RpcResult<v1::DeleteImageResponse> {
-        let v1::DeleteImageRequest { reference, request_id, validate_only } = request.into_inner();
+    async fn delete_image(&self, request: Call<DeleteImageRequest>) -> RpcResult<DeleteImageResponse> {
+        let DeleteImageRequest { reference, request_id, validate_only } = request.into_inner();
         let mut checks = RequestValidator::default();
         if let Some(error) = image_reference_error(&reference) {
             checks.add("reference", error);
@@ -150,7 +143,7 @@ impl ImageService for Api {
         let command = ImageCommand::Delete { reference, expected: None };
         let write = checks.write(request_id, validate_only, &command).map_err(CallError::from)?;
         write.run(&self.store, CommandKind::Image(command)).await?;
-        Ok(Response::new(v1::DeleteImageResponse {}))
+        Ok(Response::new(DeleteImageResponse {}))
     }
 }
 
@@ -159,13 +152,13 @@ impl Api {
         &self,
         images: &LeaderImages,
         spec: Arc<ImageSpec>,
-    ) -> Result<v1::PushImageResponse, CallError> {
+    ) -> Result<PushImageResponse, CallError> {
         let register = |holders| CommandKind::Image(ImageCommand::Register { spec: spec.clone(), holders });
         // Permissions, limits and the masters' versions are checked before anything is uploaded.
         WriteOptions { validate_only: true, ..WriteOptions::default() }
             .run(&self.store, register(BTreeSet::new()))
             .await?;
-        let mut response = v1::PushImageResponse::default();
+        let mut response = PushImageResponse::default();
         match images.push_step(&spec).await? {
             PushStep::Upload { node, missing } => {
                 response.node_id = node.to_string();
@@ -195,7 +188,7 @@ fn name_violations(field: &str, name: &str) -> Violations {
     found
 }
 
-fn decode_resolve(request: &v1::ResolveImageRequest) -> Result<Vec<Constraint>, Violations> {
+fn decode_resolve(request: &ResolveImageRequest) -> Result<Vec<Constraint>, Violations> {
     let (mut found, mut constraints) = (name_violations("image", &request.image), Vec::new());
     for (position, text) in request.constraints.iter().enumerate() {
         match text.parse::<Constraint>() {
@@ -217,7 +210,7 @@ fn check_stack(stack: &str, found: &mut Violations) {
 }
 
 fn decode_push(
-    v1::PushImageRequest { stack, name, manifest }: v1::PushImageRequest,
+    PushImageRequest { stack, name, manifest }: PushImageRequest,
 ) -> Result<ImageSpec, Violations> {
     let mut found = name_violations("name", &name);
     check_stack(&stack, &mut found);
@@ -234,7 +227,7 @@ fn reference(stack: &str, name: &str, config: &BlobDigest) -> String {
     format!("{PUSHED_REGISTRY}/{stack}/{short}:{}", &version.hex()[..VERSION_DIGITS])
 }
 
-fn decode_write(request: v1::WriteImageBlobRequest) -> Result<(NodeId, v1::BlobChunk), Violations> {
+fn decode_write(request: WriteImageBlobRequest) -> Result<(NodeId, v1::BlobChunk), Violations> {
     let chunk = request.chunk.unwrap_or_default();
     let mut found = chunk.start.clone().unwrap_or_default().into_parts().err().unwrap_or_default();
     if chunk.data.len() > CHUNK_BYTES {

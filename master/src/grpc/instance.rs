@@ -10,13 +10,16 @@ use skein_common::{NodeId, ServiceId, instance::Instance};
 use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{ClusterState, Rejection, state::StateChange};
 use skein_proto::v1::{
-    self, instance_service_client::InstanceServiceClient, instance_service_server::InstanceService,
+    self, ExecRequest, ExplainRequest, ExplainResponse, GetInstanceRequest, GetInstanceResponse,
+    ListInstanceEventsRequest, ListInstanceEventsResponse, ListInstancesRequest, ListInstancesResponse,
+    StreamLogsRequest, WatchInstancesRequest, instance_service_client::InstanceServiceClient,
+    instance_service_server::InstanceService,
 };
-use tonic::{Request, Response, Streaming};
+use tonic::{Response, Streaming};
 
 use self::{exec::ExecStream, logs::LogStream};
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{decode, forward_to_leader::on_leader, read},
     response::{
         page::PageRequest,
@@ -28,21 +31,15 @@ use crate::{outbox::OutboxStream, status::CallError};
 
 #[tonic::async_trait]
 impl InstanceService for Api {
-    async fn get_instance(
-        &self,
-        request: Request<v1::GetInstanceRequest>,
-    ) -> RpcResult<v1::GetInstanceResponse> {
+    async fn get_instance(&self, request: Call<GetInstanceRequest>) -> RpcResult<GetInstanceResponse> {
         let request = request.into_inner();
         decode::reference("instance", &request.instance).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let instance = read::instance(&state, &request.instance).map_err(CallError::from)?;
-        Ok(Response::new(v1::GetInstanceResponse { instance: Some(view::instance(&state, &instance)) }))
+        Ok(Response::new(GetInstanceResponse { instance: Some(view::instance(&state, &instance)) }))
     }
 
-    async fn list_instances(
-        &self,
-        request: Request<v1::ListInstancesRequest>,
-    ) -> RpcResult<v1::ListInstancesResponse> {
+    async fn list_instances(&self, request: Call<ListInstancesRequest>) -> RpcResult<ListInstancesResponse> {
         let request = request.into_inner();
         let filter = format!("{}\n{}", request.service, request.node);
         let page =
@@ -54,7 +51,7 @@ impl InstanceService for Api {
             |instance| instance.id.get(),
             |instance| view::instance(&state, instance),
         );
-        Ok(Response::new(v1::ListInstancesResponse {
+        Ok(Response::new(ListInstancesResponse {
             instances: page.items,
             next_page_token: page.next_token,
             revision: state.revision().0,
@@ -65,7 +62,7 @@ impl InstanceService for Api {
 
     async fn watch_instances(
         &self,
-        request: Request<v1::WatchInstancesRequest>,
+        request: Call<WatchInstancesRequest>,
     ) -> RpcResult<Self::WatchInstancesStream> {
         let request = request.into_inner();
         let topic =
@@ -76,17 +73,17 @@ impl InstanceService for Api {
 
     async fn list_instance_events(
         &self,
-        request: Request<v1::ListInstanceEventsRequest>,
-    ) -> RpcResult<v1::ListInstanceEventsResponse> {
+        request: Call<ListInstanceEventsRequest>,
+    ) -> RpcResult<ListInstanceEventsResponse> {
         let request = request.into_inner();
         decode::reference("instance", &request.instance).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let instance = read::instance(&state, &request.instance).map_err(CallError::from)?;
         let events = instance.history.iter().map(|step| view::transition(&state, &instance, step));
-        Ok(Response::new(v1::ListInstanceEventsResponse { events: events.collect() }))
+        Ok(Response::new(ListInstanceEventsResponse { events: events.collect() }))
     }
 
-    async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::ExplainResponse> {
+    async fn explain(&self, request: Call<ExplainRequest>) -> RpcResult<ExplainResponse> {
         decode::reference("instance", &request.get_ref().instance).map_err(CallError::from)?;
         let is_stale = request.get_ref().consistency == i32::from(v1::Consistency::Stale);
         let measured = if is_stale {
@@ -103,16 +100,13 @@ impl InstanceService for Api {
 
     type StreamLogsStream = LogStream;
 
-    async fn stream_logs(
-        &self,
-        request: Request<v1::StreamLogsRequest>,
-    ) -> RpcResult<Self::StreamLogsStream> {
+    async fn stream_logs(&self, request: Call<StreamLogsRequest>) -> RpcResult<Self::StreamLogsStream> {
         Ok(Response::new(self.logs.stream(request).await?))
     }
 
     type ExecStream = ExecStream;
 
-    async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> RpcResult<Self::ExecStream> {
+    async fn exec(&self, request: Call<Streaming<ExecRequest>>) -> RpcResult<Self::ExecStream> {
         Ok(Response::new(self.exec.exec(request).await?))
     }
 }

@@ -19,9 +19,9 @@ use skein_proto::{
     convert::{duration_from_wire, duration_to_wire, timestamp_from_wire, timestamp_to_wire},
     v1::{self, metrics_service_client::MetricsServiceClient, metrics_service_server::MetricsService},
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
-use super::{Api, RpcResult, request::forward_to_leader::on_leader};
+use super::{Api, Call, RpcResult, request::forward_to_leader::on_leader};
 use crate::{blocking, current_call, leadership::LeaderServices, status::CallError};
 
 /// Default number of steps in a range, not counting the latest sample.
@@ -41,7 +41,7 @@ struct MetricQuery {
 impl MetricsService for Api {
     async fn query_metrics(
         &self,
-        request: Request<v1::QueryMetricsRequest>,
+        request: Call<v1::QueryMetricsRequest>,
     ) -> RpcResult<v1::QueryMetricsResponse> {
         let leader = on_leader!(self, MetricsServiceClient::query_metrics(&request));
         let (scope, now) = (current_call::scope(), self.store.now());
@@ -54,7 +54,7 @@ impl MetricsService for Api {
         Ok(Response::new(answered.map_err(CallError::from)?))
     }
 
-    async fn list_metrics(&self, _: Request<v1::ListMetricsRequest>) -> RpcResult<v1::ListMetricsResponse> {
+    async fn list_metrics(&self, _: Call<v1::ListMetricsRequest>) -> RpcResult<v1::ListMetricsResponse> {
         Ok(Response::new(v1::ListMetricsResponse { metrics: MASTERS.iter().map(name).collect() }))
     }
 }

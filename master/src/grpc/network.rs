@@ -13,18 +13,19 @@ use skein_master_state::{
     owners::{NameKind, OwnerTable},
     state::Service,
 };
-use skein_proto::v1::{self, network_service_server::NetworkService};
-use tonic::{Request, Response};
+use skein_proto::v1::{
+    self, CreateNetworkRequest, CreateNetworkResponse, DeleteNetworkRequest, DeleteNetworkResponse,
+    ExplainConnectionRequest, ExplainConnectionResponse, GetNetworkRequest, GetNetworkResponse,
+    ListNetworksRequest, ListNetworksResponse, network_service_server::NetworkService,
+};
+use tonic::Response;
 
-use super::{Api, RpcResult, request::write::RequestValidator, response::page::PageRequest};
+use super::{Api, Call, RpcResult, request::write::RequestValidator, response::page::PageRequest};
 use crate::{blocking, current_call, grpc::response::page::cut_by_key, status::CallError};
 
 #[tonic::async_trait]
 impl NetworkService for Api {
-    async fn list_networks(
-        &self,
-        request: Request<v1::ListNetworksRequest>,
-    ) -> RpcResult<v1::ListNetworksResponse> {
+    async fn list_networks(&self, request: Call<ListNetworksRequest>) -> RpcResult<ListNetworksResponse> {
         let request = request.into_inner();
         let page = PageRequest::decode(request.page_size, &request.page_token, "networks")
             .map_err(CallError::from)?;
@@ -39,22 +40,16 @@ impl NetworkService for Api {
             )
         })
         .await;
-        Ok(Response::new(v1::ListNetworksResponse { networks: page.items, next_page_token: page.next_token }))
+        Ok(Response::new(ListNetworksResponse { networks: page.items, next_page_token: page.next_token }))
     }
 
-    async fn get_network(
-        &self,
-        request: Request<v1::GetNetworkRequest>,
-    ) -> RpcResult<v1::GetNetworkResponse> {
+    async fn get_network(&self, request: Call<GetNetworkRequest>) -> RpcResult<GetNetworkResponse> {
         let network = detailed(self.linearizable_state().await?, request.into_inner().name).await?;
-        Ok(Response::new(v1::GetNetworkResponse { network: Some(network) }))
+        Ok(Response::new(GetNetworkResponse { network: Some(network) }))
     }
 
-    async fn create_network(
-        &self,
-        request: Request<v1::CreateNetworkRequest>,
-    ) -> RpcResult<v1::CreateNetworkResponse> {
-        let v1::CreateNetworkRequest { network, request_id, validate_only } = request.into_inner();
+    async fn create_network(&self, request: Call<CreateNetworkRequest>) -> RpcResult<CreateNetworkResponse> {
+        let CreateNetworkRequest { network, request_id, validate_only } = request.into_inner();
         let v1::Network { name, internal, stacks, .. } = network.unwrap_or_default();
         let stacks = BTreeSet::from_iter(stacks);
         let command = NetworkCommand::Create { name: name.clone(), internal, stacks: stacks.clone() };
@@ -66,22 +61,19 @@ impl NetworkService for Api {
             created: true,
             services: Vec::new(),
         };
-        Ok(Response::new(v1::CreateNetworkResponse { network: Some(network) }))
+        Ok(Response::new(CreateNetworkResponse { network: Some(network) }))
     }
 
-    async fn delete_network(
-        &self,
-        request: Request<v1::DeleteNetworkRequest>,
-    ) -> RpcResult<v1::DeleteNetworkResponse> {
-        let v1::DeleteNetworkRequest { name, request_id, validate_only } = request.into_inner();
+    async fn delete_network(&self, request: Call<DeleteNetworkRequest>) -> RpcResult<DeleteNetworkResponse> {
+        let DeleteNetworkRequest { name, request_id, validate_only } = request.into_inner();
         self.change_network(NetworkCommand::Delete { name }, request_id, validate_only).await?;
-        Ok(Response::new(v1::DeleteNetworkResponse {}))
+        Ok(Response::new(DeleteNetworkResponse {}))
     }
 
     async fn explain_connection(
         &self,
-        request: Request<v1::ExplainConnectionRequest>,
-    ) -> RpcResult<v1::ExplainConnectionResponse> {
+        request: Call<ExplainConnectionRequest>,
+    ) -> RpcResult<ExplainConnectionResponse> {
         let state = self.linearizable_state().await?;
         let mut response = blocking::run(move || explain(&state, request.into_inner())).await?;
         if current_call::scope().is_restricted()
@@ -107,8 +99,8 @@ impl Api {
 
 fn explain(
     state: &ClusterState,
-    request: v1::ExplainConnectionRequest,
-) -> Result<v1::ExplainConnectionResponse, CallError> {
+    request: ExplainConnectionRequest,
+) -> Result<ExplainConnectionResponse, CallError> {
     let mut checks = RequestValidator::default();
     let port = (request.protocol().into(), u16::try_from(request.port).unwrap_or(0));
     let (source, target) =
@@ -126,7 +118,7 @@ fn explain(
             failed,
         }
     };
-    Ok(v1::ExplainConnectionResponse {
+    Ok(ExplainConnectionResponse {
         steps: found.passed.into_iter().map(step(false)).chain(found.failed.map(step(true))).collect(),
         node_ids: found.nodes.iter().map(ToString::to_string).collect(),
         target_instance_id: found.receiver.map(|id| id.to_string()).unwrap_or_default(),

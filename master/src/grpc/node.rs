@@ -16,11 +16,17 @@ use skein_master_state::{
     command::Precondition,
     state::{NodeOccupancy, StateChange},
 };
-use skein_proto::v1::{self, node_service_client::NodeServiceClient, node_service_server::NodeService};
-use tonic::{Request, Response};
+use skein_proto::v1::{
+    self, CancelRebootsRequest, CancelRebootsResponse, DeleteNodeRequest, DeleteNodeResponse, GetNodeRequest,
+    GetNodeResponse, LeaveTrafficRequest, LeaveTrafficResponse, ListNodeConditionsRequest,
+    ListNodeConditionsResponse, ListNodesRequest, ListNodesResponse, RebootNodesRequest, RebootNodesResponse,
+    UpdateNodeRequest, UpdateNodeResponse, WatchNodesRequest, node_service_client::NodeServiceClient,
+    node_service_server::NodeService,
+};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{decode, forward_to_leader::on_leader, read},
     response::{
         page::PageRequest,
@@ -32,22 +38,22 @@ use crate::{outbox::OutboxStream, status::CallError};
 
 #[tonic::async_trait]
 impl NodeService for Api {
-    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> RpcResult<v1::GetNodeResponse> {
+    async fn get_node(&self, request: Call<GetNodeRequest>) -> RpcResult<GetNodeResponse> {
         let request = request.into_inner();
         decode::reference("node", &request.node).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let node = read::node(&state, &request.node).map_err(CallError::from)?;
-        Ok(Response::new(v1::GetNodeResponse { node: Some(view::node_with_volumes(&state, &node)) }))
+        Ok(Response::new(GetNodeResponse { node: Some(view::node_with_volumes(&state, &node)) }))
     }
 
-    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> RpcResult<v1::ListNodesResponse> {
+    async fn list_nodes(&self, request: Call<ListNodesRequest>) -> RpcResult<ListNodesResponse> {
         let request = request.into_inner();
         let page =
             PageRequest::decode(request.page_size, &request.page_token, "").map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let rest = state.nodes().skip_while(|node| page.after.is_some_and(|after| node.id.get() <= after));
         let page = page.cut(rest, |node| node.id.get(), |node| view::node(&state, node));
-        Ok(Response::new(v1::ListNodesResponse {
+        Ok(Response::new(ListNodesResponse {
             nodes: page.items,
             next_page_token: page.next_token,
             revision: state.revision().0,
@@ -56,16 +62,13 @@ impl NodeService for Api {
 
     async fn list_node_conditions(
         &self,
-        request: Request<v1::ListNodeConditionsRequest>,
-    ) -> RpcResult<v1::ListNodeConditionsResponse> {
+        request: Call<ListNodeConditionsRequest>,
+    ) -> RpcResult<ListNodeConditionsResponse> {
         let leader = on_leader!(self, NodeServiceClient::list_node_conditions(&request));
         Ok(Response::new(leader.measurements.conditions.list(&read::snapshot(&self.store))))
     }
 
-    async fn update_node(
-        &self,
-        request: Request<v1::UpdateNodeRequest>,
-    ) -> RpcResult<v1::UpdateNodeResponse> {
+    async fn update_node(&self, request: Call<UpdateNodeRequest>) -> RpcResult<UpdateNodeResponse> {
         let (update, write) = decode::update_node(request.into_inner()).map_err(CallError::from)?;
         let decode::NodeUpdate { reference, availability, labels, drain_within, expected } = update;
         let look = |state: &ClusterState| read::node(state, &reference).map(|node| node.id);
@@ -77,38 +80,26 @@ impl NodeService for Api {
         let kind = CommandKind::UpdateNode { id, expected, availability, labels, drain_within };
         let written = write.run(&self.store, kind).await?;
         let node = read::node(&written.state, &id.to_string()).map_err(CallError::from)?;
-        Ok(Response::new(v1::UpdateNodeResponse { node: Some(view::node(&written.state, &node)) }))
+        Ok(Response::new(UpdateNodeResponse { node: Some(view::node(&written.state, &node)) }))
     }
 
-    async fn leave_traffic(
-        &self,
-        request: Request<v1::LeaveTrafficRequest>,
-    ) -> RpcResult<v1::LeaveTrafficResponse> {
+    async fn leave_traffic(&self, request: Call<LeaveTrafficRequest>) -> RpcResult<LeaveTrafficResponse> {
         maintenance::leave_traffic(&self.store, request.into_inner()).await?;
-        Ok(Response::new(v1::LeaveTrafficResponse {}))
+        Ok(Response::new(LeaveTrafficResponse {}))
     }
 
-    async fn reboot_nodes(
-        &self,
-        request: Request<v1::RebootNodesRequest>,
-    ) -> RpcResult<v1::RebootNodesResponse> {
+    async fn reboot_nodes(&self, request: Call<RebootNodesRequest>) -> RpcResult<RebootNodesResponse> {
         let _leader = on_leader!(self, NodeServiceClient::reboot_nodes(&request));
         let reboots = maintenance::reboot(&self.store, request.into_inner()).await?;
-        Ok(Response::new(v1::RebootNodesResponse { reboots }))
+        Ok(Response::new(RebootNodesResponse { reboots }))
     }
 
-    async fn cancel_reboots(
-        &self,
-        request: Request<v1::CancelRebootsRequest>,
-    ) -> RpcResult<v1::CancelRebootsResponse> {
+    async fn cancel_reboots(&self, request: Call<CancelRebootsRequest>) -> RpcResult<CancelRebootsResponse> {
         let node_names = maintenance::cancel(&self.store, request.into_inner()).await?;
-        Ok(Response::new(v1::CancelRebootsResponse { node_names }))
+        Ok(Response::new(CancelRebootsResponse { node_names }))
     }
 
-    async fn delete_node(
-        &self,
-        request: Request<v1::DeleteNodeRequest>,
-    ) -> RpcResult<v1::DeleteNodeResponse> {
+    async fn delete_node(&self, request: Call<DeleteNodeRequest>) -> RpcResult<DeleteNodeResponse> {
         let (reference, force, expected, write) =
             decode::delete_node(request.into_inner()).map_err(CallError::from)?;
         match read::find(&self.store, |state| read::node(state, &reference)).await {
@@ -123,15 +114,12 @@ impl NodeService for Api {
             Err(_) if write.original_outcome(&self.store.snapshot()).is_some() => {}
             Err(error) => return Err(error.into()),
         }
-        Ok(Response::new(v1::DeleteNodeResponse {}))
+        Ok(Response::new(DeleteNodeResponse {}))
     }
 
     type WatchNodesStream = OutboxStream<v1::WatchNodesResponse>;
 
-    async fn watch_nodes(
-        &self,
-        request: Request<v1::WatchNodesRequest>,
-    ) -> RpcResult<Self::WatchNodesStream> {
+    async fn watch_nodes(&self, request: Call<WatchNodesRequest>) -> RpcResult<Self::WatchNodesStream> {
         Ok(Response::new(
             self.watches.start(request.into_inner().after_revision, NodeTopic::default()).await?,
         ))

@@ -26,10 +26,10 @@ use skein_proto::{
     convert::{duration_from_wire, timestamp_to_wire},
     v1::{self, pool_service_client::PoolServiceClient, pool_service_server::PoolService},
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{decode, forward_to_leader::on_leader, read, write::RequestValidator},
     response::view,
 };
@@ -40,11 +40,11 @@ const DEFAULT_HOLD: Duration = Duration::from_secs(600);
 
 #[tonic::async_trait]
 impl PoolService for Api {
-    async fn apply_pool(&self, request: Request<v1::ApplyPoolRequest>) -> RpcResult<v1::ApplyPoolResponse> {
+    async fn apply_pool(&self, request: Call<v1::ApplyPoolRequest>) -> RpcResult<v1::ApplyPoolResponse> {
         Ok(Response::new(self.put_pool(request.into_inner()).await?))
     }
 
-    async fn get_pool(&self, request: Request<v1::GetPoolRequest>) -> RpcResult<v1::GetPoolResponse> {
+    async fn get_pool(&self, request: Call<v1::GetPoolRequest>) -> RpcResult<v1::GetPoolResponse> {
         decode::reference("pool", &request.get_ref().pool).map_err(CallError::from)?;
         let leader = on_leader!(self, PoolServiceClient::get_pool(&request));
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
@@ -52,7 +52,7 @@ impl PoolService for Api {
         Ok(Response::new(v1::GetPoolResponse { pool: Some(shown(&pool, Some(&leader.pools))) }))
     }
 
-    async fn list_pools(&self, request: Request<v1::ListPoolsRequest>) -> RpcResult<v1::ListPoolsResponse> {
+    async fn list_pools(&self, request: Call<v1::ListPoolsRequest>) -> RpcResult<v1::ListPoolsResponse> {
         let leader = on_leader!(self, PoolServiceClient::list_pools(&request));
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         let pools = state.pools().map(|pool| shown(pool, Some(&leader.pools))).collect();
@@ -61,10 +61,7 @@ impl PoolService for Api {
         Ok(Response::new(v1::ListPoolsResponse { pools, max_hourly_cost }))
     }
 
-    async fn delete_pool(
-        &self,
-        request: Request<v1::DeletePoolRequest>,
-    ) -> RpcResult<v1::DeletePoolResponse> {
+    async fn delete_pool(&self, request: Call<v1::DeletePoolRequest>) -> RpcResult<v1::DeletePoolResponse> {
         let wire = request.into_inner();
         let mut checks = RequestValidator::default();
         let reference = checks.reference("pool", wire.pool);
@@ -83,7 +80,7 @@ impl PoolService for Api {
         Ok(Response::new(v1::DeletePoolResponse {}))
     }
 
-    async fn scale_pool(&self, request: Request<v1::ScalePoolRequest>) -> RpcResult<v1::ScalePoolResponse> {
+    async fn scale_pool(&self, request: Call<v1::ScalePoolRequest>) -> RpcResult<v1::ScalePoolResponse> {
         let wire = request.into_inner();
         let mut checks = RequestValidator::default();
         let reference = checks.reference("pool", wire.pool);
@@ -104,7 +101,7 @@ impl PoolService for Api {
 
     async fn replace_pool_nodes(
         &self,
-        request: Request<v1::ReplacePoolNodesRequest>,
+        request: Call<v1::ReplacePoolNodesRequest>,
     ) -> RpcResult<v1::ReplacePoolNodesResponse> {
         let wire = request.into_inner();
         let mut checks = RequestValidator::default();
@@ -123,7 +120,7 @@ impl PoolService for Api {
         Ok(Response::new(v1::ReplacePoolNodesResponse { pool, restarts }))
     }
 
-    async fn check_pool(&self, request: Request<v1::CheckPoolRequest>) -> RpcResult<v1::CheckPoolResponse> {
+    async fn check_pool(&self, request: Call<v1::CheckPoolRequest>) -> RpcResult<v1::CheckPoolResponse> {
         let wire = request.into_inner();
         let mut checks = RequestValidator::default();
         let reference = checks.reference("pool", wire.pool);
@@ -141,7 +138,7 @@ impl PoolService for Api {
 
     async fn list_pool_history(
         &self,
-        request: Request<v1::ListPoolHistoryRequest>,
+        request: Call<v1::ListPoolHistoryRequest>,
     ) -> RpcResult<v1::ListPoolHistoryResponse> {
         let wire = request.into_inner();
         decode::reference("pool", &wire.pool).map_err(CallError::from)?;
@@ -155,7 +152,7 @@ impl PoolService for Api {
 
     async fn simulate_pools(
         &self,
-        request: Request<v1::SimulatePoolsRequest>,
+        request: Call<v1::SimulatePoolsRequest>,
     ) -> RpcResult<v1::SimulatePoolsResponse> {
         let leader = on_leader!(self, PoolServiceClient::simulate_pools(&request));
         let wire = request.into_inner();

@@ -15,12 +15,21 @@ use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::foreign_name_warnings,
     command::ObjectKind, state::Service,
 };
-use skein_proto::v1::{self, service_service_server::ServiceService};
-use tonic::{Request, Response};
+use skein_proto::v1::{
+    self, ApplyServiceRequest, ApplyServiceResponse, ControlRolloutRequest, ControlRolloutResponse,
+    ControlScheduleRequest, ControlScheduleResponse, CreateServiceRequest, CreateServiceResponse,
+    DeleteServiceRequest, DeleteServiceResponse, GetServiceRequest, GetServiceResponse,
+    ListServiceGenerationsRequest, ListServiceGenerationsResponse, ListServicesRequest, ListServicesResponse,
+    PlanServicesRequest, PlanServicesResponse, RestartInstanceRequest, RestartInstanceResponse,
+    RunJobRequest, RunJobResponse, RunOneOffRequest, RunOneOffResponse, ScaleServiceRequest,
+    ScaleServiceResponse, UpdateServiceRequest, UpdateServiceResponse, WatchServicesRequest,
+    service_service_server::ServiceService,
+};
+use tonic::Response;
 
 use self::service_watch::{ServiceTopic, has_labels};
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{
         decode, read, reserved,
         reset_fields::reset_fields,
@@ -33,10 +42,7 @@ use crate::{current_call, outbox::OutboxStream, status::CallError};
 
 #[tonic::async_trait]
 impl ServiceService for Api {
-    async fn create_service(
-        &self,
-        request: Request<v1::CreateServiceRequest>,
-    ) -> RpcResult<v1::CreateServiceResponse> {
+    async fn create_service(&self, request: Call<CreateServiceRequest>) -> RpcResult<CreateServiceResponse> {
         let accepts = request.get_ref().accept_storage_change;
         let (spec, mut write) = decode::create_service(request.into_inner()).map_err(CallError::from)?;
         write.accepts_storage_change = accepts;
@@ -47,25 +53,19 @@ impl ServiceService for Api {
         if write.validate_only {
             service.id.clear();
         }
-        Ok(Response::new(v1::CreateServiceResponse { service: Some(service), warnings }))
+        Ok(Response::new(CreateServiceResponse { service: Some(service), warnings }))
     }
 
-    async fn get_service(
-        &self,
-        request: Request<v1::GetServiceRequest>,
-    ) -> RpcResult<v1::GetServiceResponse> {
+    async fn get_service(&self, request: Call<GetServiceRequest>) -> RpcResult<GetServiceResponse> {
         let request = request.into_inner();
         decode::reference("service", &request.service).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let service = read::service(&state, &request.service).map_err(CallError::from)?;
         let service = Some(view::service(&state, &current_call::scope(), &service));
-        Ok(Response::new(v1::GetServiceResponse { service }))
+        Ok(Response::new(GetServiceResponse { service }))
     }
 
-    async fn list_services(
-        &self,
-        request: Request<v1::ListServicesRequest>,
-    ) -> RpcResult<v1::ListServicesResponse> {
+    async fn list_services(&self, request: Call<ListServicesRequest>) -> RpcResult<ListServicesResponse> {
         let request = request.into_inner();
         let filter = format!("{}\n{}", request.runs_of, decode::labels(&request.labels));
         let page =
@@ -82,17 +82,14 @@ impl ServiceService for Api {
             .filter(|service| has_labels(&service.spec, &request.labels));
         let scope = current_call::scope();
         let page = page.cut(matching, |one| one.id.get(), |one| view::service(&state, &scope, one));
-        Ok(Response::new(v1::ListServicesResponse {
+        Ok(Response::new(ListServicesResponse {
             services: page.items,
             next_page_token: page.next_token,
             revision: state.revision().0,
         }))
     }
 
-    async fn update_service(
-        &self,
-        request: Request<v1::UpdateServiceRequest>,
-    ) -> RpcResult<v1::UpdateServiceResponse> {
+    async fn update_service(&self, request: Call<UpdateServiceRequest>) -> RpcResult<UpdateServiceResponse> {
         let mut request = request.into_inner();
         if !request.etag.is_empty()
             && request.update_mask.as_ref().is_none_or(|mask| mask.paths.is_empty())
@@ -121,13 +118,10 @@ impl ServiceService for Api {
         let mut warnings = write_warnings(&self.store, &written, &spec);
         warnings
             .extend(given.zip(before).and_then(|(given, before)| reset_warning(&given, &before.spec, &spec)));
-        Ok(Response::new(v1::UpdateServiceResponse { service: Some(shown(&written)?), warnings }))
+        Ok(Response::new(UpdateServiceResponse { service: Some(shown(&written)?), warnings }))
     }
 
-    async fn apply_service(
-        &self,
-        request: Request<v1::ApplyServiceRequest>,
-    ) -> RpcResult<v1::ApplyServiceResponse> {
+    async fn apply_service(&self, request: Call<ApplyServiceRequest>) -> RpcResult<ApplyServiceResponse> {
         // A client that sends rules, even empty ones, has not dropped them as an unknown field.
         let knows_rules =
             request.get_ref().spec.iter().flat_map(|spec| &spec.routes).any(|route| route.rules.is_some());
@@ -156,20 +150,14 @@ impl ServiceService for Api {
         let service = shown(&written)?;
         let result = apply_result(&service, written.revision).into();
         let warnings = write_warnings(&self.store, &written, &spec);
-        Ok(Response::new(v1::ApplyServiceResponse { service: Some(service), result, warnings }))
+        Ok(Response::new(ApplyServiceResponse { service: Some(service), result, warnings }))
     }
 
-    async fn plan_services(
-        &self,
-        request: Request<v1::PlanServicesRequest>,
-    ) -> RpcResult<v1::PlanServicesResponse> {
+    async fn plan_services(&self, request: Call<PlanServicesRequest>) -> RpcResult<PlanServicesResponse> {
         Ok(Response::new(self.predict_plan(request.into_inner()).await?))
     }
 
-    async fn scale_service(
-        &self,
-        request: Request<v1::ScaleServiceRequest>,
-    ) -> RpcResult<v1::ScaleServiceResponse> {
+    async fn scale_service(&self, request: Call<ScaleServiceRequest>) -> RpcResult<ScaleServiceResponse> {
         let intent = StorageIntent::accepting(request.get_ref().accept_storage_change);
         let (reference, replicas, expected, write) =
             decode::scale_service(request.into_inner()).map_err(CallError::from)?;
@@ -181,13 +169,13 @@ impl ServiceService for Api {
                 intent,
             )
             .await?;
-        Ok(Response::new(v1::ScaleServiceResponse { service: Some(shown(&written)?) }))
+        Ok(Response::new(ScaleServiceResponse { service: Some(shown(&written)?) }))
     }
 
     async fn control_rollout(
         &self,
-        request: Request<v1::ControlRolloutRequest>,
-    ) -> RpcResult<v1::ControlRolloutResponse> {
+        request: Call<ControlRolloutRequest>,
+    ) -> RpcResult<ControlRolloutResponse> {
         let intent = StorageIntent::accepting(request.get_ref().accept_storage_change);
         let (reference, control, expected, write) =
             decode::control_rollout(request.into_inner()).map_err(CallError::from)?;
@@ -196,10 +184,10 @@ impl ServiceService for Api {
         let written = self
             .run_with_storage(&write, CommandKind::ControlRollout { id, expected, control }, intent)
             .await?;
-        Ok(Response::new(v1::ControlRolloutResponse { service: Some(shown(&written)?) }))
+        Ok(Response::new(ControlRolloutResponse { service: Some(shown(&written)?) }))
     }
 
-    async fn run_job(&self, request: Request<v1::RunJobRequest>) -> RpcResult<v1::RunJobResponse> {
+    async fn run_job(&self, request: Call<RunJobRequest>) -> RpcResult<RunJobResponse> {
         let intent = StorageIntent::accepting(request.get_ref().accept_storage_change);
         let (reference, expected, write) = decode::run_job(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
@@ -210,10 +198,10 @@ impl ServiceService for Api {
         if write.validate_only && !run.owner_id.is_empty() {
             run.id.clear();
         }
-        Ok(Response::new(v1::RunJobResponse { run: Some(run) }))
+        Ok(Response::new(RunJobResponse { run: Some(run) }))
     }
 
-    async fn run_one_off(&self, request: Request<v1::RunOneOffRequest>) -> RpcResult<v1::RunOneOffResponse> {
+    async fn run_one_off(&self, request: Call<RunOneOffRequest>) -> RpcResult<RunOneOffResponse> {
         let request = request.into_inner();
         let intent = StorageIntent {
             accepts_change: request.accept_storage_change,
@@ -230,13 +218,13 @@ impl ServiceService for Api {
         if write.validate_only {
             run.id.clear();
         }
-        Ok(Response::new(v1::RunOneOffResponse { run: Some(run), warnings }))
+        Ok(Response::new(RunOneOffResponse { run: Some(run), warnings }))
     }
 
     async fn restart_instance(
         &self,
-        request: Request<v1::RestartInstanceRequest>,
-    ) -> RpcResult<v1::RestartInstanceResponse> {
+        request: Call<RestartInstanceRequest>,
+    ) -> RpcResult<RestartInstanceResponse> {
         let (reference, instance, write) =
             decode::restart_instance(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
@@ -248,37 +236,34 @@ impl ServiceService for Api {
         let instance = write.target(&self.store, look, |_| Some(successor)).await?;
         let written =
             write.run(&self.store, CommandKind::RestartInstance { id, instance, successor }).await?;
-        Ok(Response::new(v1::RestartInstanceResponse { service: Some(shown(&written)?) }))
+        Ok(Response::new(RestartInstanceResponse { service: Some(shown(&written)?) }))
     }
 
     async fn control_schedule(
         &self,
-        request: Request<v1::ControlScheduleRequest>,
-    ) -> RpcResult<v1::ControlScheduleResponse> {
+        request: Call<ControlScheduleRequest>,
+    ) -> RpcResult<ControlScheduleResponse> {
         let (reference, suspend, expected, write) =
             decode::control_schedule(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let kind = CommandKind::ControlSchedule { id, expected, suspend };
         let written = write.run(&self.store, kind).await?;
-        Ok(Response::new(v1::ControlScheduleResponse { service: Some(shown(&written)?) }))
+        Ok(Response::new(ControlScheduleResponse { service: Some(shown(&written)?) }))
     }
 
     async fn list_service_generations(
         &self,
-        request: Request<v1::ListServiceGenerationsRequest>,
-    ) -> RpcResult<v1::ListServiceGenerationsResponse> {
+        request: Call<ListServiceGenerationsRequest>,
+    ) -> RpcResult<ListServiceGenerationsResponse> {
         let request = request.into_inner();
         decode::reference("service", &request.service).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let service = read::service(&state, &request.service).map_err(CallError::from)?;
         let generations = view::generations(&state, &current_call::scope(), &service);
-        Ok(Response::new(v1::ListServiceGenerationsResponse { generations }))
+        Ok(Response::new(ListServiceGenerationsResponse { generations }))
     }
 
-    async fn delete_service(
-        &self,
-        request: Request<v1::DeleteServiceRequest>,
-    ) -> RpcResult<v1::DeleteServiceResponse> {
+    async fn delete_service(&self, request: Call<DeleteServiceRequest>) -> RpcResult<DeleteServiceResponse> {
         let (reference, expected, write) =
             decode::delete_service(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
@@ -291,17 +276,17 @@ impl ServiceService for Api {
             }
             None => v1::Service { id: id.to_string(), deleting: true, ..Default::default() },
         });
-        Ok(Response::new(v1::DeleteServiceResponse { service: Some(service) }))
+        Ok(Response::new(DeleteServiceResponse { service: Some(service) }))
     }
 
     type WatchServicesStream = OutboxStream<v1::WatchServicesResponse>;
 
     async fn watch_services(
         &self,
-        request: Request<v1::WatchServicesRequest>,
+        request: Call<WatchServicesRequest>,
     ) -> RpcResult<Self::WatchServicesStream> {
         let request = request.into_inner();
-        let v1::WatchServicesRequest { after_revision, service, include_status, labels } = request;
+        let WatchServicesRequest { after_revision, service, include_status, labels } = request;
         let topic = ServiceTopic { service, labels, include_status, scope: current_call::scope() };
         Ok(Response::new(self.watches.start(after_revision, topic).await?))
     }

@@ -21,12 +21,19 @@ use skein_master_state::{
     command::ObjectKind,
     workloads::deployments::{DeployStack, Deployment},
 };
-use skein_proto::v1::{self, stack_service_server::StackService};
+use skein_proto::v1::{
+    self, CreateContainersRequest, CreateContainersResponse, DeployStackRequest, DeployStackResponse,
+    ExplainAvailabilityRequest, ExplainAvailabilityResponse, GetDeploymentRequest, GetDeploymentResponse,
+    GetStackProgressRequest, GetStackProgressResponse, ListDeploymentsRequest, ListDeploymentsResponse,
+    ListStacksRequest, ListStacksResponse, RemoveStackRequest, RemoveStackResponse, RestartStackRequest,
+    RestartStackResponse, RollBackStackRequest, RollBackStackResponse, StartStackRequest, StartStackResponse,
+    StopStackRequest, StopStackResponse, stack_service_server::StackService,
+};
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, CallerPresence, RpcResult,
+    Api, Call, CallerPresence, RpcResult,
     request::{
         read,
         write::{RequestValidator, WriteResult},
@@ -38,10 +45,7 @@ use crate::{blocking, current_call, status::CallError};
 
 #[tonic::async_trait]
 impl StackService for Api {
-    async fn deploy_stack(
-        &self,
-        request: Request<v1::DeployStackRequest>,
-    ) -> RpcResult<v1::DeployStackResponse> {
+    async fn deploy_stack(&self, request: Call<DeployStackRequest>) -> RpcResult<DeployStackResponse> {
         let mut request = request.into_inner();
         let Some(upload) = request.compose.take() else {
             return Ok(Response::new(self.deploy(request, None).await?));
@@ -51,13 +55,10 @@ impl StackService for Api {
         let response =
             self.deploy(request, digest).await.map_err(|error| request::locate_error(&stack, error))?;
         let warnings = request::locate_warnings(&stack, &response.warnings);
-        Ok(Response::new(v1::DeployStackResponse { warnings, ..response }))
+        Ok(Response::new(DeployStackResponse { warnings, ..response }))
     }
 
-    async fn list_stacks(
-        &self,
-        request: Request<v1::ListStacksRequest>,
-    ) -> RpcResult<v1::ListStacksResponse> {
+    async fn list_stacks(&self, request: Call<ListStacksRequest>) -> RpcResult<ListStacksResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
         let scope = current_call::scope();
         let summarize = move || {
@@ -66,14 +67,11 @@ impl StackService for Api {
             v1::StackSummary::of(&services)
         };
         let stacks = blocking::run(summarize).await;
-        Ok(Response::new(v1::ListStacksResponse { stacks }))
+        Ok(Response::new(ListStacksResponse { stacks }))
     }
 
-    async fn roll_back_stack(
-        &self,
-        request: Request<v1::RollBackStackRequest>,
-    ) -> RpcResult<v1::RollBackStackResponse> {
-        let v1::RollBackStackRequest { stack, to, message, request_id, validate_only, accept_storage_change } =
+    async fn roll_back_stack(&self, request: Call<RollBackStackRequest>) -> RpcResult<RollBackStackResponse> {
+        let RollBackStackRequest { stack, to, message, request_id, validate_only, accept_storage_change } =
             request.into_inner();
         let mut checks = RequestValidator::default();
         let stack = checks.reference("stack", stack);
@@ -93,72 +91,54 @@ impl StackService for Api {
             self.run_with_storage(&write, kind, intent).await?
         };
         let deployment = view::deployment(committed(&written, &stack).map_err(CallError::from)?);
-        Ok(Response::new(v1::RollBackStackResponse { deployment: Some(deployment) }))
+        Ok(Response::new(RollBackStackResponse { deployment: Some(deployment) }))
     }
 
-    async fn stop_stack(&self, request: Request<v1::StopStackRequest>) -> RpcResult<v1::StopStackResponse> {
+    async fn stop_stack(&self, request: Call<StopStackRequest>) -> RpcResult<StopStackResponse> {
         let services = self.control_stack(request.into_inner().into()).await?;
-        Ok(Response::new(v1::StopStackResponse { services }))
+        Ok(Response::new(StopStackResponse { services }))
     }
 
     async fn create_containers(
         &self,
-        request: Request<v1::CreateContainersRequest>,
-    ) -> RpcResult<v1::CreateContainersResponse> {
+        request: Call<CreateContainersRequest>,
+    ) -> RpcResult<CreateContainersResponse> {
         let services = self.control_stack(request.into_inner().into()).await?;
-        Ok(Response::new(v1::CreateContainersResponse { services }))
+        Ok(Response::new(CreateContainersResponse { services }))
     }
 
-    async fn start_stack(
-        &self,
-        request: Request<v1::StartStackRequest>,
-    ) -> RpcResult<v1::StartStackResponse> {
+    async fn start_stack(&self, request: Call<StartStackRequest>) -> RpcResult<StartStackResponse> {
         let services = self.control_stack(request.into_inner().into()).await?;
-        Ok(Response::new(v1::StartStackResponse { services }))
+        Ok(Response::new(StartStackResponse { services }))
     }
 
-    async fn restart_stack(
-        &self,
-        request: Request<v1::RestartStackRequest>,
-    ) -> RpcResult<v1::RestartStackResponse> {
+    async fn restart_stack(&self, request: Call<RestartStackRequest>) -> RpcResult<RestartStackResponse> {
         let services = self.control_stack(request.into_inner().into()).await?;
-        Ok(Response::new(v1::RestartStackResponse { services }))
+        Ok(Response::new(RestartStackResponse { services }))
     }
 
-    async fn remove_stack(
-        &self,
-        request: Request<v1::RemoveStackRequest>,
-    ) -> RpcResult<v1::RemoveStackResponse> {
+    async fn remove_stack(&self, request: Call<RemoveStackRequest>) -> RpcResult<RemoveStackResponse> {
         let services = self.control_stack(request.into_inner().into()).await?;
-        Ok(Response::new(v1::RemoveStackResponse { services }))
+        Ok(Response::new(RemoveStackResponse { services }))
     }
 
     async fn get_stack_progress(
         &self,
-        request: Request<v1::GetStackProgressRequest>,
-    ) -> RpcResult<v1::GetStackProgressResponse> {
+        request: Call<GetStackProgressRequest>,
+    ) -> RpcResult<GetStackProgressResponse> {
         Ok(Response::new(self.stack_progress(request.into_inner()).await?))
     }
 
     async fn explain_availability(
         &self,
-        request: Request<v1::ExplainAvailabilityRequest>,
-    ) -> RpcResult<v1::ExplainAvailabilityResponse> {
+        request: Call<ExplainAvailabilityRequest>,
+    ) -> RpcResult<ExplainAvailabilityResponse> {
         Ok(Response::new(self.availability(request.into_inner()).await?))
     }
 
-    async fn get_deployment(
-        &self,
-        request: Request<v1::GetDeploymentRequest>,
-    ) -> RpcResult<v1::GetDeploymentResponse> {
-        let v1::GetDeploymentRequest {
-            stack,
-            mut number,
-            wait,
-            include_definition,
-            consistency,
-            until_ready,
-        } = request.into_inner();
+    async fn get_deployment(&self, request: Call<GetDeploymentRequest>) -> RpcResult<GetDeploymentResponse> {
+        let GetDeploymentRequest { stack, mut number, wait, include_definition, consistency, until_ready } =
+            request.into_inner();
         let deadline = lifecycle::deadline(wait)?;
         let mut changed = self.store.changed();
         let mut state = read::state(&self.store, consistency).await?;
@@ -186,11 +166,11 @@ impl StackService for Api {
 
     async fn list_deployments(
         &self,
-        request: Request<v1::ListDeploymentsRequest>,
-    ) -> RpcResult<v1::ListDeploymentsResponse> {
-        let v1::ListDeploymentsRequest { stack, consistency } = request.into_inner();
+        request: Call<ListDeploymentsRequest>,
+    ) -> RpcResult<ListDeploymentsResponse> {
+        let ListDeploymentsRequest { stack, consistency } = request.into_inner();
         let state = read::state(&self.store, consistency).await?;
-        Ok(Response::new(v1::ListDeploymentsResponse {
+        Ok(Response::new(ListDeploymentsResponse {
             deployments: state.deployments(&stack).iter().rev().map(|one| view::history_entry(one)).collect(),
             rollback_target: state.stack_rollback_target(&stack).map_or(0, |target| target.number),
         }))
@@ -206,11 +186,8 @@ impl Api {
     }
 
     /// The command of a deployment that the cluster would accept from the caller now.
-    pub(super) async fn decode_release(
-        &self,
-        request: v1::DeployStackRequest,
-    ) -> Result<DeployStack, CallError> {
-        let request = v1::DeployStackRequest { validate_only: true, request_id: String::new(), ..request };
+    pub(super) async fn decode_release(&self, request: DeployStackRequest) -> Result<DeployStack, CallError> {
+        let request = DeployStackRequest { validate_only: true, request_id: String::new(), ..request };
         self.deploy(request.clone(), None).await?;
         let state = self.state_for_deployment(&request.stack).await?;
         Ok(self.decode_deployment(&state, request, None)?.deploy)
@@ -218,9 +195,9 @@ impl Api {
 
     async fn deploy(
         &self,
-        mut request: v1::DeployStackRequest,
+        mut request: DeployStackRequest,
         upload: Option<Digest>,
-    ) -> Result<v1::DeployStackResponse, CallError> {
+    ) -> Result<DeployStackResponse, CallError> {
         let (include_services, predicts) = (request.include_services, request.predict_instances);
         let expected_etag = std::mem::take(&mut request.plan_etag);
         let mut intent = StorageIntent {
@@ -270,7 +247,7 @@ impl Api {
             let predicted =
                 predicts.then(|| predict_deployment(&before, &deploy, now, &|| caller.is_waiting()));
             let predicted = predicted.transpose()?.unwrap_or_default();
-            Ok(v1::DeployStackResponse {
+            Ok(DeployStackResponse {
                 deployment: Some(view::deployment(deployment)),
                 services: services.map(|service| response::view::service(state, &scope, service)).collect(),
                 warnings: notes.into_iter().chain(requested.iter().enumerate().flat_map(warn)).collect(),

@@ -16,10 +16,10 @@ use skein_proto::{
     convert::duration_to_wire,
     v1::{self, usage_service_client::UsageServiceClient, usage_service_server::UsageService},
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{forward_to_leader::on_leader, read},
     response::view,
 };
@@ -32,7 +32,7 @@ const LATELY: Duration = Duration::from_secs(15);
 impl UsageService for Api {
     async fn list_node_usage(
         &self,
-        request: Request<v1::ListNodeUsageRequest>,
+        request: Call<v1::ListNodeUsageRequest>,
     ) -> RpcResult<v1::ListNodeUsageResponse> {
         let leader = on_leader!(self, UsageServiceClient::list_node_usage(&request));
         Ok(Response::new(v1::ListNodeUsageResponse {
@@ -42,7 +42,7 @@ impl UsageService for Api {
 
     async fn list_instance_usage(
         &self,
-        request: Request<v1::ListInstanceUsageRequest>,
+        request: Call<v1::ListInstanceUsageRequest>,
     ) -> RpcResult<v1::ListInstanceUsageResponse> {
         let leader = on_leader!(self, UsageServiceClient::list_instance_usage(&request));
         let state = read::snapshot(&self.store);
@@ -54,7 +54,7 @@ impl UsageService for Api {
 
     async fn list_recommendations(
         &self,
-        request: Request<v1::ListRecommendationsRequest>,
+        request: Call<v1::ListRecommendationsRequest>,
     ) -> RpcResult<v1::ListRecommendationsResponse> {
         let (state, stack) = (read::snapshot(&self.store), request.into_inner().stack);
         Ok(Response::new(blocking::run(move || recommendations::list(&state, &stack)).await))
@@ -62,7 +62,7 @@ impl UsageService for Api {
 
     async fn list_service_usage(
         &self,
-        request: Request<v1::ListServiceUsageRequest>,
+        request: Call<v1::ListServiceUsageRequest>,
     ) -> RpcResult<v1::ListServiceUsageResponse> {
         let leader = on_leader!(self, UsageServiceClient::list_service_usage(&request));
         let state = read::snapshot(&self.store);
