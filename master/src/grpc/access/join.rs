@@ -18,12 +18,12 @@ use skein_proto::{
 };
 use skein_security::TokenPurpose;
 use tokio::time::timeout;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
 use super::token;
 use crate::{
     current_call,
-    grpc::{Api, RpcResult, request::write::wait_applied},
+    grpc::{Api, Call, RpcResult, request::write::wait_applied},
     listener::{Peer, PeerKind},
     status::{AccessError, CallError},
 };
@@ -60,7 +60,7 @@ impl Api {
 
 #[tonic::async_trait]
 impl JoinService for Api {
-    async fn check_join(&self, request: Request<v1::CheckJoinRequest>) -> RpcResult<v1::CheckJoinResponse> {
+    async fn check_join(&self, request: Call<v1::CheckJoinRequest>) -> RpcResult<v1::CheckJoinResponse> {
         self.cluster_key()?;
         let v1::CheckJoinRequest { token: text, name } = request.into_inner();
         let digest = token(&text, TokenPurpose::Join).map_err(CallError::from)?.digest();
@@ -96,7 +96,7 @@ impl JoinService for Api {
         Ok(Response::new(response))
     }
 
-    async fn join_node(&self, request: Request<v1::JoinNodeRequest>) -> RpcResult<v1::JoinNodeResponse> {
+    async fn join_node(&self, request: Call<v1::JoinNodeRequest>) -> RpcResult<v1::JoinNodeResponse> {
         self.cluster_key()?;
         let key = match request.extensions().get::<Peer>().map(|peer| peer.kind) {
             Some(PeerKind::Tls { key: Some(key) }) => key,
@@ -126,7 +126,7 @@ impl JoinService for Api {
 
     async fn renew_node_key(
         &self,
-        request: Request<v1::RenewNodeKeyRequest>,
+        request: Call<v1::RenewNodeKeyRequest>,
     ) -> RpcResult<v1::RenewNodeKeyResponse> {
         let node = current_call::node().ok_or(CallError::from(AccessError::UnknownNode))?;
         let digest = request.into_inner().key_digest.to_vec().try_into();
@@ -137,10 +137,7 @@ impl JoinService for Api {
         Ok(Response::new(v1::RenewNodeKeyResponse { key_expires_at }))
     }
 
-    async fn join_master(
-        &self,
-        request: Request<v1::JoinMasterRequest>,
-    ) -> RpcResult<v1::JoinMasterResponse> {
+    async fn join_master(&self, request: Call<v1::JoinMasterRequest>) -> RpcResult<v1::JoinMasterResponse> {
         let key = self.cluster_key()?;
         let v1::JoinMasterRequest { token: text, name } = request.into_inner();
         let digest = token(&text, TokenPurpose::Join).map_err(CallError::from)?.digest();

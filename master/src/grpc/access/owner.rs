@@ -7,13 +7,17 @@ use skein_master_state::{
     authorization::{Exemption, exemptions},
     owners::{NameKind, Owner},
 };
-use skein_proto::v1::{self, owner_service_server::OwnerService};
-use tonic::{Request, Response};
+use skein_proto::v1::{
+    self, DeleteOwnerRequest, DeleteOwnerResponse, ListExemptionsRequest, ListExemptionsResponse,
+    ListOwnersRequest, ListOwnersResponse, SetOwnerRequest, SetOwnerResponse,
+    owner_service_server::OwnerService,
+};
+use tonic::Response;
 
 use crate::{
     blocking,
     grpc::{
-        Api, RpcResult,
+        Api, Call, RpcResult,
         request::write::RequestValidator,
         response::page::{PageRequest, cut_by_key},
     },
@@ -22,10 +26,7 @@ use crate::{
 
 #[tonic::async_trait]
 impl OwnerService for Api {
-    async fn list_owners(
-        &self,
-        request: Request<v1::ListOwnersRequest>,
-    ) -> RpcResult<v1::ListOwnersResponse> {
+    async fn list_owners(&self, request: Call<ListOwnersRequest>) -> RpcResult<ListOwnersResponse> {
         let request = request.into_inner();
         let page =
             PageRequest::decode(request.page_size, &request.page_token, "owners").map_err(CallError::from)?;
@@ -35,32 +36,29 @@ impl OwnerService for Api {
             page,
             owners.entries().map(|(kind, name, owner)| (format!("{kind} {name}"), view(kind, name, owner))),
         );
-        Ok(Response::new(v1::ListOwnersResponse { owners: page.items, next_page_token: page.next_token }))
+        Ok(Response::new(ListOwnersResponse { owners: page.items, next_page_token: page.next_token }))
     }
 
-    async fn set_owner(&self, request: Request<v1::SetOwnerRequest>) -> RpcResult<v1::SetOwnerResponse> {
-        let v1::SetOwnerRequest { owner, request_id, validate_only } = request.into_inner();
+    async fn set_owner(&self, request: Call<SetOwnerRequest>) -> RpcResult<SetOwnerResponse> {
+        let SetOwnerRequest { owner, request_id, validate_only } = request.into_inner();
         let owner = owner.unwrap_or_default();
         let stacks = Some(owner.stacks.iter().cloned().collect());
         let owner = self.change_owner(owner.kind(), &owner.name, stacks, request_id, validate_only).await?;
-        Ok(Response::new(v1::SetOwnerResponse { owner }))
+        Ok(Response::new(SetOwnerResponse { owner }))
     }
 
-    async fn delete_owner(
-        &self,
-        request: Request<v1::DeleteOwnerRequest>,
-    ) -> RpcResult<v1::DeleteOwnerResponse> {
+    async fn delete_owner(&self, request: Call<DeleteOwnerRequest>) -> RpcResult<DeleteOwnerResponse> {
         let request = request.into_inner();
         let owner = self
             .change_owner(request.kind(), &request.name, None, request.request_id, request.validate_only)
             .await?;
-        Ok(Response::new(v1::DeleteOwnerResponse { owner }))
+        Ok(Response::new(DeleteOwnerResponse { owner }))
     }
 
     async fn list_exemptions(
         &self,
-        request: Request<v1::ListExemptionsRequest>,
-    ) -> RpcResult<v1::ListExemptionsResponse> {
+        request: Call<ListExemptionsRequest>,
+    ) -> RpcResult<ListExemptionsResponse> {
         let request = request.into_inner();
         let page = PageRequest::decode(request.page_size, &request.page_token, "exemptions")
             .map_err(CallError::from)?;
@@ -69,10 +67,7 @@ impl OwnerService for Api {
             (format!("{object} {denial}"), v1::Exemption { object, user, denial: denial.to_string() })
         };
         let page = cut_by_key(page, blocking::run(move || exemptions(&state)).await.into_iter().map(keyed));
-        Ok(Response::new(v1::ListExemptionsResponse {
-            exemptions: page.items,
-            next_page_token: page.next_token,
-        }))
+        Ok(Response::new(ListExemptionsResponse { exemptions: page.items, next_page_token: page.next_token }))
     }
 }
 

@@ -17,15 +17,18 @@ use skein_master_state::{
 };
 use skein_proto::{
     convert::timestamp_to_wire,
-    v1::{self, secret_service_server::SecretService},
+    v1::{
+        self, DeleteSecretRequest, DeleteSecretResponse, ListSecretsRequest, ListSecretsResponse,
+        SetSecretRequest, SetSecretResponse, secret_service_server::SecretService,
+    },
 };
 use skein_security::{ClusterKey, sealing};
-use tonic::{Request, Response};
+use tonic::Response;
 
 use crate::{
     certificates::CertificateReader,
     current_call,
-    grpc::{Api, RpcResult, request::read, response::page::PageRequest},
+    grpc::{Api, Call, RpcResult, request::read, response::page::PageRequest},
     status::CallError,
 };
 
@@ -70,10 +73,9 @@ impl Api {
 
 #[tonic::async_trait]
 impl SecretService for Api {
-    async fn set_secret(&self, request: Request<v1::SetSecretRequest>) -> RpcResult<v1::SetSecretResponse> {
+    async fn set_secret(&self, request: Call<SetSecretRequest>) -> RpcResult<SetSecretResponse> {
         self.cluster_key()?;
-        let v1::SetSecretRequest { name, mut labels, content, create_only, defer_rollout } =
-            request.into_inner();
+        let SetSecretRequest { name, mut labels, content, create_only, defer_rollout } = request.into_inner();
         check(&name, content.len()).map_err(CallError::from)?;
         let caller = current_call::caller();
         if !caller.is(Role::Operator) && !labels.contains_key(STACK_LABEL) {
@@ -116,16 +118,10 @@ impl SecretService for Api {
         }
         let secret = state.access().secrets.get(&name);
         let changed = secret.and_then(|secret| secret.newest()).is_some_and(|newest| newest.id == id);
-        Ok(Response::new(v1::SetSecretResponse {
-            secret: secret.map(|secret| view(&state, secret)),
-            changed,
-        }))
+        Ok(Response::new(SetSecretResponse { secret: secret.map(|secret| view(&state, secret)), changed }))
     }
 
-    async fn list_secrets(
-        &self,
-        request: Request<v1::ListSecretsRequest>,
-    ) -> RpcResult<v1::ListSecretsResponse> {
+    async fn list_secrets(&self, request: Call<ListSecretsRequest>) -> RpcResult<ListSecretsResponse> {
         self.cluster_key()?;
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         let request = request.into_inner();
@@ -134,15 +130,12 @@ impl SecretService for Api {
         let rest =
             state.access().secrets.values().skip_while(|secret| Some(&secret.name) <= page.after.as_ref());
         let page = page.cut(rest, |secret| secret.name.clone(), |secret| view(&state, secret));
-        Ok(Response::new(v1::ListSecretsResponse { secrets: page.items, next_page_token: page.next_token }))
+        Ok(Response::new(ListSecretsResponse { secrets: page.items, next_page_token: page.next_token }))
     }
 
-    async fn delete_secret(
-        &self,
-        request: Request<v1::DeleteSecretRequest>,
-    ) -> RpcResult<v1::DeleteSecretResponse> {
+    async fn delete_secret(&self, request: Call<DeleteSecretRequest>) -> RpcResult<DeleteSecretResponse> {
         self.change_access(AccessCommand::DeleteSecret { name: request.into_inner().name }).await?;
-        Ok(Response::new(v1::DeleteSecretResponse {}))
+        Ok(Response::new(DeleteSecretResponse {}))
     }
 }
 

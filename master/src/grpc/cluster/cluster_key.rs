@@ -17,16 +17,18 @@ use skein_master_state::{
     command::Precondition,
 };
 use skein_proto::v1::{
-    self, cluster_key_service_client::ClusterKeyServiceClient, cluster_key_service_server::ClusterKeyService,
+    self, LockMastersRequest, LockMastersResponse, ReplaceClusterKeyRequest, ReplaceClusterKeyResponse,
+    StoreClusterKeyRequest, StoreClusterKeyResponse, UnlockMasterRequest, UnlockMasterResponse,
+    cluster_key_service_client::ClusterKeyServiceClient, cluster_key_service_server::ClusterKeyService,
 };
 use skein_security::{ClusterKey, TokenPurpose, TokenText, sealing};
 use tokio::time::timeout;
-use tonic::{Request, Response, Status, transport::Endpoint};
+use tonic::{Response, Status, transport::Endpoint};
 
 use crate::{
     current_call::forwarded_request,
     grpc::{
-        Api, RpcResult,
+        Api, Call, RpcResult,
         request::write::{MAX_TURNS, WriteResult},
     },
     security::{KeyChangeError, Security},
@@ -91,10 +93,10 @@ impl Api {
         Err(CallError::MastersWithoutKey { names: missing.join(", ") })
     }
 
-    async fn store_at(&self, member: &Member, text: &str) -> Option<v1::StoreClusterKeyResponse> {
+    async fn store_at(&self, member: &Member, text: &str) -> Option<StoreClusterKeyResponse> {
         let endpoint = Endpoint::from_shared(format!("http://{}", member.cluster_address)).ok()?;
         let channel = self.security.trust_with_key()?.connect_lazy(&endpoint.connect_timeout(STORED_WITHIN));
-        let request = v1::StoreClusterKeyRequest { cluster_key: text.to_owned() };
+        let request = StoreClusterKeyRequest { cluster_key: text.to_owned() };
         let mut client = ClusterKeyServiceClient::new(channel);
         let stored = timeout(STORED_WITHIN, client.store_cluster_key(forwarded_request(request))).await;
         let status = match stored {
@@ -110,7 +112,7 @@ impl Api {
         None
     }
 
-    fn store_key(&self, text: &str) -> Result<v1::StoreClusterKeyResponse, CallError> {
+    fn store_key(&self, text: &str) -> Result<StoreClusterKeyResponse, CallError> {
         let key = ClusterKey::parse(text).ok_or(KeyChangeError::Unrelated)?;
         self.security.store_next(key, self.store.snapshot().access())?;
         let outdated_file = self.security.given_key_file().map(|(given, new)| v1::OutdatedKeyFile {
@@ -118,7 +120,7 @@ impl Api {
             path: given.display().to_string(),
             new_path: new.display().to_string(),
         });
-        Ok(v1::StoreClusterKeyResponse { outdated_file })
+        Ok(StoreClusterKeyResponse { outdated_file })
     }
 
     /// Re-encrypts as many of the secrets that are not in `done` as fit into one command.
@@ -205,8 +207,8 @@ fn is_stale(rejection: &Rejection) -> bool {
 impl ClusterKeyService for Api {
     async fn replace_cluster_key(
         &self,
-        _request: Request<v1::ReplaceClusterKeyRequest>,
-    ) -> RpcResult<v1::ReplaceClusterKeyResponse> {
+        _request: Call<ReplaceClusterKeyRequest>,
+    ) -> RpcResult<ReplaceClusterKeyResponse> {
         self.cluster_key()?;
         if self.security.accepts_plain() {
             return Err(CallError::AcceptsPlain.into());
@@ -220,23 +222,17 @@ impl ClusterKeyService for Api {
             outdated_files.extend(self.distribute_key(&new, &mut have).await?);
         }
         self.use_key(state.access().cluster_key, &new).await?;
-        Ok(Response::new(v1::ReplaceClusterKeyResponse {
-            cluster_pin: new.pin().to_string(),
-            outdated_files,
-        }))
+        Ok(Response::new(ReplaceClusterKeyResponse { cluster_pin: new.pin().to_string(), outdated_files }))
     }
 
     async fn store_cluster_key(
         &self,
-        request: Request<v1::StoreClusterKeyRequest>,
-    ) -> RpcResult<v1::StoreClusterKeyResponse> {
+        request: Call<StoreClusterKeyRequest>,
+    ) -> RpcResult<StoreClusterKeyResponse> {
         Ok(Response::new(self.store_key(&request.into_inner().cluster_key)?))
     }
 
-    async fn lock_masters(
-        &self,
-        request: Request<v1::LockMastersRequest>,
-    ) -> RpcResult<v1::LockMastersResponse> {
+    async fn lock_masters(&self, request: Call<LockMastersRequest>) -> RpcResult<LockMastersResponse> {
         let key = self.cluster_key()?;
         let unlock =
             (!request.into_inner().off).then(|| TokenText::generate(TokenPurpose::Unlock, key.pin()));
@@ -248,13 +244,10 @@ impl ClusterKeyService for Api {
         };
         self.change_encrypted(command).await?;
         let unlock_key = unlock.map(|unlock| unlock.to_string()).unwrap_or_default();
-        Ok(Response::new(v1::LockMastersResponse { unlock_key }))
+        Ok(Response::new(LockMastersResponse { unlock_key }))
     }
 
-    async fn unlock_master(
-        &self,
-        _request: Request<v1::UnlockMasterRequest>,
-    ) -> RpcResult<v1::UnlockMasterResponse> {
+    async fn unlock_master(&self, _request: Call<UnlockMasterRequest>) -> RpcResult<UnlockMasterResponse> {
         Err(CallError::NotLocked.into())
     }
 }
