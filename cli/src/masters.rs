@@ -14,6 +14,7 @@ use std::{
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use skein_common::time::backoff::Backoff;
 use skein_output::text::exact_duration;
+use skein_proto::v1::{ListOperationsRequest, operation_service_client::OperationServiceClient};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout},
@@ -32,6 +33,8 @@ pub const DEFAULT_PORT: u16 = 7070;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum timeout of a write. A master without a leader reports that within two seconds.
 const LAST_WRITE: Duration = Duration::from_secs(3);
+/// Extends an attempt while the masters back up the data before a release, which they limit to 30 seconds.
+const BACKUP_WAIT: Duration = Duration::from_secs(35);
 /// How long skein retries when no master responds at all. Masters that have just started need this long.
 const FIRST_CONTACT: Duration = Duration::from_secs(2);
 /// After this time, the command reports why it is still waiting.
@@ -269,6 +272,22 @@ impl FailoverClient {
         answer.take().ok_or_else(|| Failure::Failed("the master sent no response".to_owned()))
     }
 
+    /// Completes when an attempt has taken too long. A write that waits for a backup would gain nothing from a retry.
+    async fn expire(&self, channel: Connection, repeat: RetrySafety, limit: Duration) {
+        let backup = async {
+            (repeat == RetrySafety::Write).then(|| sleep(NOTICE_AFTER * 2))?.await;
+            let mut client = OperationServiceClient::new(channel);
+            let listed = client.list_operations(ListOperationsRequest {}).await.ok()?.into_inner();
+            let mut running = listed.operations.into_iter().filter(|one| one.finished_at.is_none());
+            let stack = running.find(|one| one.kind == "back-up-stack")?.target;
+            (self.notice)(&format!("waiting up to 30s for the backup of {stack}"));
+            Some(())
+        };
+        if let ((), Ok(Some(()))) = tokio::join!(sleep(limit), timeout(limit, backup)) {
+            sleep(BACKUP_WAIT).await;
+        }
+    }
+
     /// Not generic, so that it is compiled once instead of once per API call.
     async fn retry<'a>(
         &self,
@@ -288,13 +307,16 @@ impl FailoverClient {
                         RetrySafety::WhenNotDone => search.left().max(LAST_WRITE.min(self.retry_timeout)),
                         RetrySafety::Resumable => search.left(),
                     };
-                    let status = match timeout(limit, ask(channel)).await {
-                        Ok(Ok(())) => {
-                            self.reached.set(true);
-                            return Ok(());
+                    let status = tokio::select! {
+                        biased;
+                        done = ask(channel.clone()) => {
+                            let Err(status) = done else {
+                                self.reached.set(true);
+                                return Ok(());
+                            };
+                            status
                         }
-                        Ok(Err(status)) => status,
-                        Err(_) => {
+                        () = self.expire(channel, repeat, limit).boxed_local() => {
                             let cause = format!("no response within {}", exact_duration(limit));
                             if repeat == RetrySafety::WhenNotDone {
                                 return Err(unanswered(Code::DeadlineExceeded, &cause));

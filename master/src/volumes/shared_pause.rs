@@ -4,8 +4,6 @@
 //!
 //! See `volume_tasks::stack_backup` in `master/planner` for which backups share a pause.
 
-use std::time::Duration;
-
 use skein_common::VolumeTaskId;
 use skein_master_leader::volumes::TICK;
 use skein_master_planner::volume_tasks::{Transition, VolumePlanner, stack_backup::stack_replicas};
@@ -13,9 +11,6 @@ use skein_proto::v1::{self, BackupPhase};
 use tokio::time::timeout;
 
 use super::LeaderVolumes;
-
-/// How long a backup waits for the first copies of the others, before it has its pause without them.
-const STAGED_WITHIN: Duration = Duration::from_mins(10);
 
 impl LeaderVolumes {
     /// Returns once the task may continue after this phase.
@@ -31,18 +26,15 @@ impl LeaderVolumes {
         let all_reached = async {
             loop {
                 let (reached, phases) = (self.phase_reached.notified(), self.phases_of_partners(task));
-                if phases.iter().all(|other| *other >= phase) {
+                if !phases.iter().any(|other| awaits(phase, *other)) {
                     return phases;
                 }
                 // A partner may also fail.
                 let _ = timeout(TICK, reached).await;
             }
         };
-        // The wait must not use up a short `timeout` of the service.
-        let left =
-            self.store.snapshot().volume_tasks().get(task).map(|own| own.deadline.since(self.store.now()));
-        let phases =
-            timeout(STAGED_WITHIN.min(left.unwrap_or_default() / 2), all_reached).await.unwrap_or_default();
+        let patience = self.planner().wait_for_partners(task);
+        let phases = timeout(patience, all_reached).await.unwrap_or_default();
         point.simultaneous =
             u32::try_from(phases.len()) == Ok(point.replicas) && phases.iter().all(|other| *other == phase);
         point
@@ -66,6 +58,11 @@ impl LeaderVolumes {
     }
 }
 
+/// Writers do not stay frozen for a partner that was too slow to be staged.
+fn awaits(own: BackupPhase, partner: BackupPhase) -> bool {
+    partner < own && (own == BackupPhase::Staged || partner == BackupPhase::Staged)
+}
+
 fn describe(planner: &VolumePlanner, task: VolumeTaskId) -> Option<v1::BackupPoint> {
     let stack = &planner.tasks.get(task)?.stack;
     let deployment = planner.state.deployments(stack).last();
@@ -76,4 +73,19 @@ fn describe(planner: &VolumePlanner, task: VolumeTaskId) -> Option<v1::BackupPoi
         commit: deployment.map(|one| one.info.commit.clone()).unwrap_or_default(),
         simultaneous: false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        BackupPhase::{Captured, Frozen, Staged, Unspecified},
+        awaits,
+    };
+
+    #[test]
+    fn frozen_writers_wait_only_for_partners_that_are_about_to_freeze() {
+        let partners = [Unspecified, Staged, Frozen, Captured];
+        assert_eq!(partners.map(|one| awaits(Staged, one)), [true, false, false, false]);
+        assert_eq!(partners.map(|one| awaits(Frozen, one)), [false, true, false, false]);
+    }
 }

@@ -50,6 +50,9 @@ pub fn target_volumes(
         if paths.iter().any(|path| path.name == *name) {
             return Ok(name.clone());
         }
+        if let Some(path) = corresponding_path(state, service, backup, name) {
+            return Ok(path);
+        }
         if let Some(path) = anonymous_target(name).filter(|_| !own.contains(name)) {
             let mut mounts = own.iter().zip(service.spec.local_volumes());
             let named = mounts.find(|(_, mount)| mount.target == path).map(|(name, _)| name);
@@ -88,6 +91,30 @@ pub fn target_volumes(
         })
     };
     backup.volumes.iter().map(target).collect()
+}
+
+/// The service's host path at the place in the container where another stack has the saved one. Never a path of that stack.
+pub(super) fn corresponding_path(
+    state: &ClusterState,
+    service: &Service,
+    backup: &Snapshot,
+    name: &str,
+) -> Option<String> {
+    let source =
+        state.service_by_name(&backup.service).filter(|one| one.spec.stack() != service.spec.stack())?;
+    let origin = source
+        .spec
+        .data_mounts()
+        .find(|one| HostPath::new(&backup.stack, one.source.as_ref()).name == name)?;
+    let own = service.spec.data_mounts().find(|one| one.target == origin.target)?;
+    let path = state
+        .volumes()
+        .host_paths(service)
+        .into_iter()
+        .find(|one| one.path.as_os_str() == own.source.as_str())?;
+    let mut theirs =
+        state.services_of_stack(&backup.stack).flat_map(|one| one.spec.data_mounts()).chain([origin]);
+    (!theirs.any(|mount| path.overlaps(&mount.source))).then_some(path.name)
 }
 
 /// The other replicas that mount a volume which the restore replaces, or leaves behind as a stale copy.

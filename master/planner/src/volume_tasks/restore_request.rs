@@ -187,7 +187,11 @@ fn without_dropped_paths(state: &ClusterState, replica: &Replica, backup: &Snaps
     let mut own = state.volumes().volume_names(&replica.service, replica.slot);
     own.extend(state.volumes().host_paths(&replica.service).into_iter().map(|path| path.name));
     let mut rest = backup.clone();
-    rest.volumes.retain(|name| own.contains(name) || !is_host_path_name(&backup.stack, name));
+    let has_counterpart =
+        |name: &str| super::restore::corresponding_path(state, &replica.service, backup, name).is_some();
+    rest.volumes.retain(|name| {
+        own.contains(name) || !is_host_path_name(&backup.stack, name) || has_counterpart(name)
+    });
     rest.volumes
         .retain(|name| anonymous_target(name).is_none_or(|path| replica.service.spec.protects(&path)));
     if rest.volumes.is_empty() { backup.clone() } else { rest }

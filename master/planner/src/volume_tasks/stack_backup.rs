@@ -27,6 +27,8 @@ use crate::volume_backups::{candidates, due};
 
 /// How long a release waits for its backup. A client retries its request for twice as long.
 pub const RELEASE_WAIT: Duration = Duration::from_secs(30);
+/// How long a backup waits for the first copies of the others, before it has its pause without them.
+const STAGED_WITHIN: Duration = Duration::from_mins(10);
 /// Each backup in a shared pause has its own process.
 const SHARED_PER_NODE: usize = 8;
 /// How long a step waits for an agent that is looking for a new leader.
@@ -104,6 +106,8 @@ impl VolumePlanner {
             BackupMethod::Dump { .. } | BackupMethod::Hold(_) | BackupMethod::Unpaused => true,
         };
         replicas.retain(|one| released.is_empty() || is_harmless(one));
+        // A node stages one replica at a time, and a release may not have time for all.
+        replicas.sort_by_key(|(replica, _)| !released.contains(&replica.service.spec.name));
         if replicas.is_empty() {
             return Err(format!("{stack} has no data to back up: see skein volume ls"));
         }
@@ -143,13 +147,12 @@ impl VolumePlanner {
 
     /// Whether an operation is about to save the replica, or is restoring its stack.
     pub(super) fn is_in_operation(&self, (service, slot): ReplicaKey) -> bool {
-        let stack = self.state.service(service).map(|one| one.spec.stack());
-        self.tasks.active_operations().any(|operation| {
-            (operation.kind == OperationKind::RestoreStack && stack == Some(&operation.target))
-                || operation.steps.iter().filter(|step| !step.is_finished()).any(|step| {
-                    matches!(&step.work, StepWork::BackUp(work) if (work.service, work.slot) == (service, slot))
-                })
-        })
+        let saves = |work: &ReplicaBackup| (work.service, work.slot) == (service, slot);
+        let mut steps = self.tasks.active_operations().flat_map(|operation| &operation.steps);
+        self.state.service(service).is_some_and(|one| self.restore_of_stack(one.spec.stack()).is_some())
+            || steps.any(|step| {
+                !step.is_finished() && matches!(&step.work, StepWork::BackUp(work) if saves(work))
+            })
     }
 
     fn fits_pause(&self, replica: &Replica) -> bool {
@@ -217,6 +220,15 @@ impl VolumePlanner {
         };
         let own = self.step_of(task).filter(|(operation, position)| shares(&&operation.steps[*position]));
         own.into_iter().flat_map(|(operation, _)| &operation.steps).filter(shares).collect()
+    }
+
+    /// The wait must not use up a short `timeout` of the service, or the time that a release allows.
+    #[must_use]
+    pub fn wait_for_partners(&self, task: VolumeTaskId) -> Duration {
+        let release = self.step_of(task).filter(|(operation, _)| operation.kind == RELEASE);
+        let deadline = release.map(|(operation, _)| operation.created_at + RELEASE_WAIT);
+        let deadline = deadline.into_iter().chain(self.tasks.get(task).map(|own| own.deadline)).min();
+        STAGED_WITHIN.min(deadline.unwrap_or_default().since(self.now) / 2)
     }
 
     /// Records that a release need not wait for the task any longer.

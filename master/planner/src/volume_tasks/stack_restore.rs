@@ -21,6 +21,7 @@ use super::{
     coverage::unclaimed_host_paths,
     node_restore::explain,
     operations::StepStart,
+    restore::corresponding_path,
     restore_request::{Replica, RestoreRequest, check_node},
     stack_backup::stack_replicas,
     stack_points::{choose, is_simultaneous, replica_of},
@@ -307,7 +308,7 @@ fn remarks(
         found.push("these backups are not simultaneous, so the data of the services may disagree".to_owned());
     }
     for one in chosen {
-        let (service, is_foreign) = (&one.service, request.from != request.stack);
+        let service = &one.service;
         let is_later = |other: &Snapshot| {
             replica_of(other) == replica_of(one)
                 && other.is_local(state)
@@ -319,8 +320,16 @@ fn remarks(
                 "{service} has a later backup, which the others lack: see skein volume backups {service}"
             ));
         }
-        if is_foreign && one.volumes.iter().any(|name| is_host_path_name(&one.stack, name)) {
-            found.push(format!("the host paths of {service} are not restored into another stack"));
+        let into =
+            state.service_by_name(&counterpart(one, request.stack)).filter(|_| request.from != request.stack);
+        let mut paths = one.volumes.iter().filter(|name| is_host_path_name(&one.stack, name));
+        if let Some(name) =
+            into.and_then(|into| paths.find(|name| corresponding_path(state, into, one, name).is_none()))
+        {
+            found.push(format!(
+                "{name} is not restored, because {} has no separate host path for it",
+                request.stack
+            ));
         }
     }
     found

@@ -445,8 +445,12 @@ impl VolumeTasks {
             return;
         }
         if !operation.is_active() {
-            let mut finished: Vec<_> =
-                self.operations().filter_map(|old| Some((old.finished_at?, old.id))).collect();
+            // The backups of frequent releases make room first.
+            let is_requested = |old: &Operation| old.kind != OperationKind::BackUpStack(BackupCause::Release);
+            let mut finished: Vec<_> = self
+                .operations()
+                .filter_map(|old| Some(((is_requested(old), old.finished_at?), old.id)))
+                .collect();
             finished.sort();
             for (_, id) in finished.into_iter().rev().skip(OPERATION_HISTORY - 1) {
                 self.operations.remove(&id);

@@ -102,6 +102,8 @@ fn a_release_waits_neither_for_an_upload_nor_beyond_its_limit() {
     let planned = leader.planner().plan_stack_backup(key(), "shop", &["shop_db".to_owned()]).unwrap();
     leader.commit(leader.planner().start_operation(planned));
     let saving = open_all(&mut leader);
+    assert!(leader.planner().wait_for_partners(saving[0]) <= RELEASE_WAIT / 2);
+    assert_eq!(operation(&leader).steps[0].target, "shop_db.1");
     leader.commit(leader.planner().record_capture(saving[0]).unwrap());
     assert_eq!(operation(&leader).steps.iter().filter(|step| delays_release(step)).count(), 2);
     leader.0.pass(RELEASE_WAIT);
@@ -143,6 +145,25 @@ fn a_restore_into_another_stack_writes_only_its_own_volumes() {
     sharer.container.mounts = spec_in("shop", "db", "off").container.mounts;
     leader.deploy(sharer);
     assert!(plan_restore(&leader, "other").unwrap_err().contains("shop_db.1 of another stack"));
+}
+
+#[test]
+fn a_host_path_is_restored_into_that_of_another_stack_unless_they_overlap() {
+    for (path, expected) in [("/srv/test", Some("test_host.srv.test")), ("/srv/shop/test", None)] {
+        let (mut leader, _) = shop("off");
+        let [_, into] = [("shop", "/srv/shop"), ("test", path)].map(|(stack, source)| {
+            let mut spec = spec_in(stack, "files", "off");
+            let mount = &mut spec.container.mounts[0];
+            (mount.kind, mount.source) = (skein_common::service::MountKind::Bind, source.to_owned());
+            "/files".clone_into(&mut mount.target);
+            leader.0.create(spec)
+        });
+        let backup = Snapshot { volumes: vec!["shop_host.srv.shop".to_owned()], ..saved("files", "g", 0) };
+        let state = &leader.0.state;
+        let found =
+            crate::volume_tasks::restore::target_volumes(state, state.service(into).unwrap(), SLOT, &backup);
+        assert_eq!(found.ok().map(|names| names.concat()).as_deref(), expected);
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
