@@ -6,15 +6,16 @@ use skein_proto::v1::{CloneStackRequest, Operation, OperationState};
 use super::moves;
 use crate::{app::App, failure::Failure};
 
-/// Returns the operation once it has succeeded, or `None` after a dry run. `what` is its name in messages.
+/// Returns the operation once it has succeeded, or `None` if none has run. `what` is its name in messages.
 pub async fn run(app: &App, request: CloneStackRequest, what: &str) -> Result<Option<Operation>, Failure> {
     let (is_dry_run, keeps) = (request.validate_only, request.keep_failed);
     let response = Box::pin(app.api.clone_stack(request)).await?;
-    let operation = response.operation.unwrap_or_default();
-    let omitted = operation.not_tested.iter().map(|service| format!("not tested: {service}"));
+    let omitted = response.operation.iter().flat_map(|one| &one.not_tested);
+    let omitted = omitted.map(|service| format!("not tested: {service}"));
     for line in response.warnings.iter().map(|warning| format!("warning: {warning}")).chain(omitted) {
         app.terminal.print_stderr(&printable(&line));
     }
+    let Some(operation) = response.operation else { return Ok(None) };
     if is_dry_run {
         let steps = operation.steps.iter().filter_map(moves::action).map(|step| format!("\n  {step}"));
         app.print_done(&operation, &format!("{what} would take these steps:{}", steps.collect::<String>()))?;

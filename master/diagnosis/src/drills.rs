@@ -27,6 +27,7 @@ pub fn describe(drills: &StackDrills, now: Timestamp) -> CheckResult {
         parts.extend(last.not_tested.iter().map(|service| format!("not tested: {service}")));
     }
     if drills.postponed_at.is_some() {
+        status = CheckStatus::Warning;
         let age = text::age(drills.postponed_at.as_ref(), now);
         parts.push(format!("a drill was postponed {age} ago: {}", drills.postponed_reason));
     }
@@ -60,5 +61,8 @@ mod tests {
         let started = "ok shop: restored and started 5s ago; time to restore: 42s";
         assert_eq!(describe(Some(DrillOutcome::Started)), started);
         assert_eq!(describe(Some(DrillOutcome::Failed)), "warning shop: failed 5s ago: no rows");
+        let at = Timestamp::from_unix_ms(1_000);
+        let postponed = StackDrills { postponed_at: Some(timestamp_to_wire(at)), ..StackDrills::default() };
+        assert_eq!(super::describe(&postponed, at).status.word(), "warning");
     }
 }

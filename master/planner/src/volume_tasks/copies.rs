@@ -29,6 +29,7 @@ use skein_master_state::{
     Command, CommandKind,
     authorization::authorize_read,
     command::Actor,
+    owners::has_prefix,
     seal::{CopyPurpose, Seal, SealedDeployment},
     storage::{
         copies::CopyStep,
@@ -124,11 +125,8 @@ impl VolumePlanner {
         let current = DeployStack { stack, services: specs.clone(), ..DeployStack::default() };
         let SealedDeployment { mut deploy, omitted } = sealed(current, seed);
         if deploy.services.is_empty() {
-            return Err(format!(
-                "a copy omits every service of {}: {}",
-                request.source,
-                list(&omitted).join("; ")
-            ));
+            let reasons = list(&omitted).join("; ");
+            return Err(format!("a copy omits every service of {}: {reasons}", request.source));
         }
         let release = request.release.as_ref().map(|release| self.whole_release(release, &specs));
         let checked = release.as_ref().map_or(specs, |release| release.services.clone());
@@ -143,7 +141,8 @@ impl VolumePlanner {
         steps.push(step(&seal.stack, CopyStep::Start(release)));
         steps.extend(checks);
         let finish = step(&seal.stack, CopyStep::Finish { keeps_failed: request.keeps_failed });
-        steps.push(OperationStep { notes: list(&omitted), ..finish });
+        let empty = data.uncovered.iter().filter(|_| request.purpose == CopyPurpose::Drill).cloned();
+        steps.push(OperationStep { notes: list(&omitted).into_iter().chain(empty).collect(), ..finish });
         let first = steps.iter().take_while(|step| !matches!(step.work, StepWork::Copy(_))).count();
         let last = steps.len() - 1;
         for (position, step) in steps.iter_mut().enumerate().skip(first) {
@@ -160,6 +159,13 @@ impl VolumePlanner {
         let plan = CopyPlan { seal, operation, deploy, writes: data.writes, uncovered: data.uncovered };
         self.try_effects(self.start_copy(&plan).update.effects)?;
         Ok(plan)
+    }
+
+    /// Whether a release has nothing to be tried on. A stack that was taken down still has its data.
+    #[must_use]
+    pub fn is_new_stack(&self, stack: &str) -> bool {
+        self.state.services_of_stack(stack).next().is_none()
+            && self.state.volumes().all_data().all(|(owner, _)| !has_prefix(owner, stack))
     }
 
     #[must_use]

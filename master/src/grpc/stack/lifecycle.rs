@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_common::{InstanceId, Violations, node::Liveness};
+use skein_common::{InstanceId, Timestamp, Violations, node::Liveness};
 use skein_master_planner::{
     orchestrator::{
         missing_containers,
@@ -168,8 +168,8 @@ impl Api {
             return Err(no_services(&stack));
         }
         loop {
-            let (stack, began) = (stack.clone(), Instant::now());
-            let response = blocking::run(move || progress(&state, &stack)).await;
+            let (stack, began, now) = (stack.clone(), Instant::now(), self.store.now());
+            let response = blocking::run(move || progress(&state, &stack, now)).await;
             if response.settled || Instant::now() >= deadline {
                 return Ok(response);
             }
@@ -192,7 +192,7 @@ fn is_known(state: &ClusterState, stack: &str) -> bool {
         || state.services().any(|one| one.spec.stack() == stack)
 }
 
-fn progress(state: &ClusterState, stack: &str) -> v1::GetStackProgressResponse {
+fn progress(state: &ClusterState, stack: &str, now: Timestamp) -> v1::GetStackProgressResponse {
     let (mut pending, mut failures) = (Vec::new(), Vec::new());
     for service in state.services().filter(|one| one.owner.is_none() && one.spec.stack() == stack) {
         let readiness = for_deployment(state, service);
@@ -204,8 +204,10 @@ fn progress(state: &ClusterState, stack: &str) -> v1::GetStackProgressResponse {
         list.push(format!("{}: {}", service.spec.name, summary::summary(state, service, &readiness)));
     }
     let removal = state.removal(stack);
-    // The volumes of a copy are deleted later if a node is down.
+    // The volumes of a copy are deleted later if a node is down, or has failed at it for a minute.
+    let is_late = |phase| matches!(phase, RemovalPhase::Finished(at) if now.since(at).as_secs() >= 60);
     let is_copy_left = state.seal(stack).is_some()
+        && removal.is_none_or(|removal| !is_late(removal.phase))
         && state.services_of_stack(stack).next().is_none()
         && state.nodes().all(|node| node.liveness == Liveness::Ready);
     if is_copy_left || removal.is_some_and(|removal| removal.phase == RemovalPhase::Volumes) {

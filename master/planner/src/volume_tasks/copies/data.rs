@@ -70,26 +70,22 @@ impl VolumePlanner {
             (one.volumes.is_empty(), Reverse(one.latest.as_ref().map(|one| one.created_at)))
         });
         let copied = replicas.iter().filter(|(.., into)| into.is_some());
-        let lacking: Vec<_> =
-            copied.flat_map(|(service, slot, _)| self.unsaved(service, *slot, &saved)).collect();
-        match (request.purpose, lacking.first()) {
-            (CopyPurpose::Drill, Some(&(service, slot, _))) => {
-                let work = CopyStep::Restore { service: service.id, slot, backup: None, into: String::new() };
-                let all: Vec<_> = lacking.iter().map(|(.., text)| text.as_str()).collect();
-                let message = shortened(&format!(
-                    "{}: back it up, or list it in x-skein.data.disposable",
-                    all.join("; ")
-                ));
-                let failed = step(&self.state.slot_name(service, slot), work);
-                steps.push(OperationStep { state: OperationState::Failed, message, ..failed });
-            }
-            _ if saved.is_empty() && !request.takes_backup() => {
-                return Err(format!(
-                    "no backup of {} can be restored into a copy: see skein volume ls",
-                    seal.source
-                ));
-            }
-            _ => {}
+        let lacking = copied.flat_map(|&(service, slot, _)| {
+            self.unsaved(service, slot, &saved).into_iter().map(move |text| ((service, slot), text))
+        });
+        // A user who has turned a service's backups off expects it to come back empty.
+        let (failing, uncovered): (Vec<_>, Vec<_>) = lacking.partition(|((service, _), _)| {
+            request.purpose == CopyPurpose::Drill && service.spec.accepts_backups()
+        });
+        if let Some(&((service, slot), _)) = failing.first() {
+            let work = CopyStep::Restore { service: service.id, slot, backup: None, into: String::new() };
+            let all = Vec::from_iter(failing.iter().map(|(_, text)| text.as_str())).join("; ");
+            let message = shortened(&format!("{all}: back it up, or list it in x-skein.data.disposable"));
+            let failed = step(&self.state.slot_name(service, slot), work);
+            steps.push(OperationStep { state: OperationState::Failed, message, ..failed });
+        } else if saved.is_empty() && !request.takes_backup() {
+            let source = &seal.source;
+            return Err(format!("no backup of {source} can be restored into a copy: see skein volume ls"));
         }
         let (nodes, mut writes) = (self.choose_nodes(survey, seal, copy, &saved)?, Vec::new());
         let first_dump = saved.iter().position(|one| one.volumes.is_empty());
@@ -104,7 +100,7 @@ impl VolumePlanner {
                 ..step(&self.state.slot_name(one.service, slot), work)
             });
         }
-        Ok(DataPlan { steps, writes, uncovered: lacking.into_iter().map(|(.., text)| text).collect() })
+        Ok(DataPlan { steps, writes, uncovered: uncovered.into_iter().map(|(_, text)| text).collect() })
     }
 
     fn copied_replicas<'a>(&'a self, seal: &'a Seal, copy: &'a DeployStack) -> Vec<CopiedReplica<'a>> {
@@ -143,23 +139,12 @@ impl VolumePlanner {
         let shares = |spec: &&Arc<ServiceSpec>| spec.local_volumes().any(|one| targets.contains(&one.source));
         let into = own.or_else(|| copy.services.iter().find(shares).map(AsRef::as_ref))?;
         let latest = latest.map(Snapshot::source);
-        (into.replicas() != Some(0) || !volumes.is_empty()).then_some(SavedReplica {
-            service,
-            slot,
-            origin,
-            latest,
-            volumes,
-            into,
-        })
+        let is_usable = into.replicas() != Some(0) || !volumes.is_empty();
+        is_usable.then_some(SavedReplica { service, slot, origin, latest, volumes, into })
     }
 
     /// Describes the replica's data that no backup has. A dump stands for one volume only.
-    fn unsaved<'a>(
-        &self,
-        service: &'a Service,
-        slot: Slot,
-        saved: &[SavedReplica<'_>],
-    ) -> Vec<(&'a Service, Slot, String)> {
+    fn unsaved(&self, service: &Service, slot: Slot, saved: &[SavedReplica<'_>]) -> Vec<String> {
         let (index, stack) = (self.state.volumes(), service.spec.stack());
         let is_in_files = |owner: &Service, slot, data: &DataRecord| {
             let names = match data.kind {
@@ -183,13 +168,7 @@ impl VolumePlanner {
         let name = self.state.slot_name(service, slot);
         let data = index.data_in_use(service, slot).into_iter();
         data.filter(|one| !is_in_files(service, slot, one) && !is_in_dump(one))
-            .map(|one| {
-                (
-                    service,
-                    slot,
-                    format!("no backup has {} of {name} ({} {})", one.target, one.kind, one.source),
-                )
-            })
+            .map(|one| format!("no backup has {} of {name} ({} {})", one.target, one.kind, one.source))
             .collect()
     }
 
@@ -223,11 +202,8 @@ impl VolumePlanner {
         let mut nodes: Vec<_> =
             state.nodes().map(AsRef::as_ref).filter(|node| node.takes_instances()).collect();
         let lack = |need: u64, place: &str| {
-            format!(
-                "a copy of {} needs {} MiB of memory {place}: free some, or add a node",
-                seal.source,
-                need >> 20
-            )
+            let (source, need) = (&seal.source, need >> 20);
+            format!("a copy of {source} needs {need} MiB of memory {place}: free some, or add a node")
         };
         if nodes.iter().map(|node| free(node)).sum::<u64>() < needs.values().sum() {
             return Err(lack(needs.values().sum(), "besides what the nodes use"));

@@ -66,9 +66,9 @@ impl VolumePlanner {
             (CopyStep::Start(Some(release)), None) => {
                 self.try_effects(vec![VolumeEffect::DeployCopy(release.clone())]).map(StepStart::Begin)
             }
-            (CopyStep::Start(None), None) => {
-                self.try_effects(vec![self.run_copy(seal, |_| true, MONITOR)]).map(StepStart::Begin)
-            }
+            (CopyStep::Start(None), None) => self
+                .try_effects(vec![self.run_copy(seal, |_| true, monitored(MONITOR))])
+                .map(StepStart::Begin),
             (CopyStep::StartLoaders, None) => self.start_loaders(operation, seal).map(StepStart::Begin),
             (CopyStep::Start(_) | CopyStep::StartLoaders, Some(_)) => {
                 let result =
@@ -86,18 +86,16 @@ impl VolumePlanner {
     }
 
     /// Deploys the copy as it is, with only some services running.
-    fn run_copy(&self, seal: &Seal, runs: impl Fn(&str) -> bool, monitor: Duration) -> VolumeEffect {
-        let services = self.specs_of(&seal.stack);
+    pub(super) fn run_copy(
+        &self,
+        seal: &Seal,
+        runs: impl Fn(&str) -> bool,
+        info: DeploymentInfo,
+    ) -> VolumeEffect {
+        let (stack, services) = (seal.stack.clone(), self.specs_of(&seal.stack));
         let stopped = services.iter().map(|spec| spec.name.clone()).filter(|name| !runs(name)).collect();
-        let (stack, info) =
-            (seal.stack.clone(), DeploymentInfo { monitor: Some(monitor), ..DeploymentInfo::default() });
-        VolumeEffect::DeployCopy(Arc::new(DeployStack {
-            stack,
-            services,
-            stopped,
-            info,
-            ..Default::default()
-        }))
+        let deploy = DeployStack { stack, services, stopped, info, ..Default::default() };
+        VolumeEffect::DeployCopy(Arc::new(deploy))
     }
 
     /// The restores that are left load dumps. Their replicas start on the nodes whose room was checked.
@@ -113,7 +111,7 @@ impl VolumePlanner {
         }
         let mut needed = self.state.dependencies_of(loaders.iter().copied());
         needed.extend(loaders.iter().map(|one| one.spec.name.as_str()));
-        effects.push(self.run_copy(seal, |name| needed.contains(name), Duration::ZERO));
+        effects.push(self.run_copy(seal, |name| needed.contains(name), monitored(Duration::ZERO)));
         self.try_effects(effects)
     }
 
@@ -198,11 +196,8 @@ impl VolumePlanner {
             let instances = self.state.instances_of(self.state.service_by_name(&step.target)?.id);
             let instance =
                 instances.filter(|one| one.is_live() && one.is_ready()).min_by_key(|one| one.slot)?;
-            Some(DueCheck {
-                step: (operation.id, position),
-                instance: instance.clone(),
-                command: command.clone(),
-            })
+            let (step, instance) = ((operation.id, position), instance.clone());
+            Some(DueCheck { step, instance, command: command.clone() })
         })
     }
 
@@ -218,12 +213,10 @@ impl VolumePlanner {
         let step = operation.steps.get(position).filter(|step| !step.is_finished())?.clone();
         let step = match result {
             Ok(()) => OperationStep { state: OperationState::Succeeded, ..step },
-            Err(reason) => OperationStep {
-                state: OperationState::Failed,
-                message: shortened(&reason),
-                log: tail(log),
-                ..step
-            },
+            Err(reason) => {
+                let (message, log) = (shortened(&reason), tail(log));
+                OperationStep { state: OperationState::Failed, message, log, ..step }
+            }
         };
         Some(self.record(vec![self.store_step(operation, position, step)]))
     }
@@ -292,11 +285,13 @@ impl VolumePlanner {
             problem: problem.map(describe).unwrap_or_default(),
             log: problem.map(|step| step.log.clone()).unwrap_or_default(),
         };
-        VolumeEffect::Drilled(
-            operation.target.clone(),
-            Arc::new(StackDrills { last: Some(last), postponed: None }),
-        )
+        let drills = StackDrills { last: Some(last), postponed: None };
+        VolumeEffect::Drilled(operation.target.clone(), Arc::new(drills))
     }
+}
+
+fn monitored(period: Duration) -> DeploymentInfo {
+    DeploymentInfo { monitor: Some(period), ..DeploymentInfo::default() }
 }
 
 fn describe(step: &OperationStep) -> String {

@@ -246,6 +246,20 @@ fn data_without_a_backup_fails_a_drill_and_is_a_warning_for_a_clone() {
 }
 
 #[test]
+fn a_drill_lists_the_data_of_a_service_that_has_opted_out() {
+    let mut site = Site::new(shop());
+    let mut cache = with_volumes("shop_cache", &["shop_cached"]);
+    let labels = [(STACK_LABEL, "shop"), (skein_common::service::BACKUP_LABEL, "false")];
+    cache.labels.extend(labels.map(|(label, value)| (label.to_owned(), value.to_owned())));
+    site.cluster.accept(CommandKind::DeployStack(Arc::new(deployment([shop(), vec![cache]].concat()))));
+    site.run_until(|_| false);
+    let drill = site.drill();
+    assert_eq!(drill.outcome, DrillOutcome::Checked, "{drill:?}");
+    assert!(drill.not_tested[0].contains("of shop_cache.1"), "{drill:?}");
+    assert_eq!(["shop", "blog"].map(|stack| site.planner().is_new_stack(stack)), [false, true]);
+}
+
+#[test]
 fn a_clone_takes_a_backup_and_stays_until_it_expires() {
     let mut site = Site::new(shop());
     let request = CopyRequest { ttl: Some(Duration::from_hours(1)), ..site.request(CopyPurpose::Clone) };
@@ -341,6 +355,15 @@ fn a_copy_needs_room_and_gives_way() {
     site.commit(site.planner().give_way(&hosts(GIB / 16)).unwrap());
     assert!(site.finish(id).canceled.unwrap().contains("production needs the memory of n"));
     site.assert_no_copy();
+
+    let id = site.begin(CopyPurpose::Clone);
+    site.finish(id);
+    assert_eq!(site.planner().give_way(&hosts(GIB)), None);
+    site.commit(site.planner().give_way(&hosts(GIB / 16)).unwrap());
+    assert_eq!(site.planner().give_way(&hosts(GIB / 16)), None);
+    site.run_until(|_| false);
+    let stopped = site.cluster.state.services_of_stack("copy").filter(|one| one.is_stopped());
+    assert_eq!((stopped.count(), site.written.len()), (2, 2), "a finished clone keeps its data");
 }
 
 #[test]

@@ -22,6 +22,7 @@ use skein_master_state::{
         operations::OperationState,
         volume_tasks::{TaskStep, VolumeEffect, VolumeTask},
     },
+    workloads::deployments::DeploymentInfo,
 };
 
 use crate::{
@@ -29,7 +30,7 @@ use crate::{
     volume_tasks::{Transition, VolumePlanner, is_restore, removal::belongs_to_others, shortened},
 };
 
-/// A copy in progress gives way when one of its nodes has less than this left.
+/// A copy gives way when one of its nodes has less than this left.
 pub(super) const MEMORY_RESERVE: u64 = 128 << 20;
 const DISK_RESERVE: u64 = 1 << 30;
 /// A postponed drill may already have restored everything once.
@@ -72,19 +73,27 @@ impl VolumePlanner {
         VolumeEffect::Drilled(stack.to_owned(), Arc::new(StackDrills { last, postponed }))
     }
 
-    /// Cancels a copy in progress whose memory, disk space or turn to restore is needed by production.
+    /// Cancels a copy in progress whose memory, disk space or turn to restore is needed by production. A finished one
+    /// may hold a user's work, so it is only stopped.
     #[must_use]
     pub fn give_way(&self, hosts: &BTreeMap<NodeId, HostUsage>) -> Option<Transition> {
         let state = &*self.state;
-        self.copies().find_map(|(operation, copy)| {
-            operation.copy_step().filter(|last| last.state == OperationState::Waiting)?;
-            let instances = || state.services_of_stack(copy).flat_map(|one| state.instances_of(one.id));
-            let restores = self.tasks.active().filter(|task| task.stack == copy);
-            let mut nodes =
-                instances().filter_map(|one| one.occupies()).chain(restores.map(|task| task.node));
-            let short = nodes.find_map(|node| {
+        state.seals().find_map(|seal| {
+            let copy = seal.stack.as_str();
+            let started = || state.services_of_stack(copy).filter(|one| !one.is_stopped());
+            let instances = || started().flat_map(|one| state.instances_of(one.id));
+            let restores = self.tasks.active().filter(|task| task.stack == copy).map(|task| task.node);
+            let running = instances().filter(|one| one.is_live()).filter_map(|one| one.occupies());
+            let short = running.chain(restores).find_map(|node| {
                 Some(format!("the {} of {}", shortage(hosts.get(&node)?)?, state.node_name(node)))
             });
+            let explain = |needed: String| format!("the copy gave way, because production needs {needed}");
+            let Some((operation, _)) = self.copies().find(|(_, name)| *name == copy) else {
+                let info = DeploymentInfo { message: explain(short?), ..DeploymentInfo::default() };
+                started().next()?;
+                return Some(self.record(self.try_effects(vec![self.run_copy(seal, |_| false, info)]).ok()?));
+            };
+            operation.copy_step().filter(|last| last.state == OperationState::Waiting)?;
             let mut queued =
                 self.tasks.active().filter(|task| task.step == TaskStep::Queued && !self.is_for_copy(task));
             let blocked = queued
@@ -93,10 +102,7 @@ impl VolumePlanner {
             let needed = short
                 .or_else(|| blocked.map(|task| format!("its node to restore {}", task.target)))
                 .or_else(|| is_preempted.then(|| "the resources that it had reserved".to_owned()))?;
-            self.cancel_operation(
-                operation.id,
-                &format!("the copy gave way, because production needs {needed}"),
-            )
+            self.cancel_operation(operation.id, &explain(needed))
         })
     }
 

@@ -32,12 +32,14 @@ pub(super) async fn clone_stack(
     )?;
     current_call::record_changed_object(|| format!("stack {}", request.source));
     if let Some(known) = state.volume_tasks().operation(request.key.id) {
-        return Ok(v1::CloneStackResponse {
-            operation: Some(current_or_preview(volumes, known)),
-            warnings: Vec::new(),
-        });
+        let operation = Some(current_or_preview(volumes, known));
+        return Ok(v1::CloneStackResponse { operation, warnings: Vec::new() });
     }
     if let Some(release) = wire.release {
+        if volumes.planner().is_new_stack(&wire.stack) {
+            let warning = format!("{} is new, so there is no data to rehearse with", wire.stack);
+            return Ok(v1::CloneStackResponse { operation: None, warnings: vec![warning] });
+        }
         request.release = Some(Box::pin(api.decode_release(release)).await?);
     }
     let plan = Box::pin(volumes.copy_stack(&request, wire.validate_only)).await?;
@@ -67,19 +69,10 @@ fn decode(state: &ClusterState, wire: &v1::CloneStackRequest) -> Result<CopyRequ
     let (at, ttl, keeps_failed) = (at.transpose()?, ttl.transpose()?, wire.keep_failed);
     // A release has secrets, which must not enter a fingerprint.
     let body = ("clone_stack", &wire.stack, &wire.name, purpose, at, ttl, keeps_failed);
-    let request = CopyRequest::new(
-        key(state, &wire.request_id, wire.validate_only, &body)?,
-        purpose,
-        wire.stack.clone(),
-    );
-    Ok(CopyRequest {
-        name: wire.name.clone(),
-        at,
-        ttl,
-        keeps_failed,
-        caller: current_call::caller(),
-        ..request
-    })
+    let key = key(state, &wire.request_id, wire.validate_only, &body)?;
+    let request = CopyRequest::new(key, purpose, wire.stack.clone());
+    let (name, caller) = (wire.name.clone(), current_call::caller());
+    Ok(CopyRequest { name, at, ttl, keeps_failed, caller, ..request })
 }
 
 /// `None` = no drill of the stack has been attempted.
