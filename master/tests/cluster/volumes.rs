@@ -216,7 +216,6 @@ impl FakeBackupRepository {
             | Task::Survey(_)
             | Task::CheckSpace(_)
             | Task::Upload(_)
-            | Task::Upload(_)
             | Task::SendVolumes(_)
             | Task::ReceiveVolumes(_) => {}
         }
@@ -239,7 +238,6 @@ fn kind(task: &v1::VolumeTask) -> &'static str {
         Task::Restore(_) => "restore",
         Task::ListBackups(_) => "list",
         Task::Prune(_) => "prune",
-        Task::Upload(_) => "upload",
         Task::ListVolumes(_) => "volumes",
         Task::RemoveVolume(_) => "remove",
         Task::SaveCopy(_) => "save copy",
