@@ -405,10 +405,9 @@ fn has_missed_deadline(
     let advancing = live.filter(|one| one.failures == 0 && one.observed.failed_attempts() == 0);
     let changes = advancing.flat_map(|one| one.history.iter().map(|transition| transition.at));
     let deadline = service.spec.update.progress_deadline;
+    let since = deployment.created_at.max(readiness::restored_until(state, service, now));
     // A service whose wait has just ended has had no chance to start.
-    !service.is_waiting()
-        && !deadline.is_zero()
-        && now.since(changes.fold(deployment.created_at, Ord::max)) >= deadline
+    !service.is_waiting() && !deadline.is_zero() && now.since(changes.fold(since, Ord::max)) >= deadline
 }
 
 /// Describes a container that its agent cannot stop, or that still runs a progress deadline after its grace period.

@@ -23,9 +23,29 @@ use skein_common::{
 use skein_master_state::{
     state::{ClusterState, Service, completions::may_be_one_shot},
     status::{RunState, ServiceStatus},
+    storage::{
+        operations::OperationStep,
+        volume_tasks::{TaskStep, VolumeWork},
+    },
 };
 
 use super::{dependencies, pre_start, retries::has_exhausted_restarts};
+
+/// Until when a restore has kept the service from starting, which no progress deadline counts.
+pub(crate) fn restored_until(state: &ClusterState, service: &Service, now: Timestamp) -> Timestamp {
+    let tasks = state.volume_tasks();
+    let steps = tasks.active_operations().flat_map(|one| &one.steps).filter(|step| !step.is_finished());
+    let mut queued = steps.filter_map(OperationStep::replica).filter(|(id, _)| *id == service.id);
+    if queued.any(|(id, slot)| state.volumes().stopped_for(id, slot).is_some()) {
+        return now;
+    }
+    let own = tasks
+        .all()
+        .filter(|task| matches!(&task.work, VolumeWork::Restore(one) if one.service == service.id));
+    // A dump waits for the container, and not the reverse.
+    let ends = own.map(|task| if task.step == TaskStep::Starting { task.created_at } else { task.deadline });
+    ends.max().unwrap_or_default().min(now)
+}
 
 /// What a deployment should do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

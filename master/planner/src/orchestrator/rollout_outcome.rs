@@ -24,7 +24,9 @@ use skein_master_state::{
     state::{Service, completions::may_be_one_shot},
 };
 
-use super::{draft::PlanDraft, rollout_survey::RolloutSurvey, slots::ServiceSlots};
+use super::{
+    draft::PlanDraft, readiness::restored_until, rollout_survey::RolloutSurvey, slots::ServiceSlots,
+};
 
 /// The default rollback policy: the update policy, except that a failed rollback is not rolled back again.
 pub(super) fn rollback_policy(update: UpdatePolicy) -> UpdatePolicy {
@@ -321,6 +323,7 @@ fn missed_deadline(
     }
     // The release in this plan restarts the deadline, however long the dependencies and steps have taken.
     let since = if slots.service.is_waiting() { draft.now } else { rollout.changed_at };
+    let since = since.max(restored_until(draft.state, slots.service, draft.now));
     // The waits that the user has configured are no lack of progress.
     let next_batch = newest_ready(draft, slots).map(|ready| ready + policy.delay.max(policy.monitor));
     let last = next_batch.max(predecessors_stop_at(draft, slots, rollout)).unwrap_or_default().max(since);

@@ -1,8 +1,12 @@
 //! What counts as a lack of progress.
 
 use skein_common::{
-    instance::{InstanceCause, InstancePhase},
+    VolumeTaskId,
+    instance::{InstanceCause, InstancePhase, Slot},
     service::FailureAction,
+};
+use skein_master_state::storage::volume_tasks::{
+    RestoreWork, TaskStep, VolumeTask, VolumeUpdate, VolumeWork,
 };
 
 use super::{jobs::job, *};
@@ -113,4 +117,41 @@ fn a_rollout_that_waits_for_a_paused_node_fails_its_deployment() {
     assert_eq!(test.finish(db("v2")), Failed);
     assert!(test.latest().result.reason.contains("accepts no new instances"));
     assert!(test.cluster.state.instance(old.id).unwrap().is_ready());
+}
+
+#[test]
+fn a_restore_may_exceed_the_progress_deadline() {
+    for mut test in [Test::new(), Test::deployed(stack([service("db", "v1")]))] {
+        let mut spec = impatient(service("db", "v2"));
+        spec.placement.constraints = vec!["node.labels.gpu == yes".parse().unwrap()];
+        test.deploy(stack([spec])).unwrap();
+        let restore = RestoreWork {
+            service: test.service("db").id,
+            slot: Slot::Number(1),
+            backup: None,
+            volumes: Vec::new(),
+            path: String::new(),
+            lost: None,
+            saves_first: false,
+        };
+        let task = VolumeTask {
+            id: VolumeTaskId::from_random(1),
+            version: 1,
+            work: VolumeWork::Restore(restore),
+            target: "db.1".to_owned(),
+            stack: STACK.to_owned(),
+            node: test.cluster.node("n1"),
+            step: TaskStep::Queued,
+            attempts: 0,
+            created_at: test.cluster.now,
+            deadline: test.cluster.now + Duration::from_secs(30),
+            problem: String::new(),
+        };
+        let (sequence, task) = (test.cluster.state.volume_tasks().sequence, Some(Arc::new(task)));
+        test.cluster.accept(CommandKind::VolumeTask(VolumeUpdate { sequence, task, effects: Vec::new() }));
+        test.run(35);
+        assert_eq!(test.latest().result.outcome, InProgress);
+        test.run(60);
+        assert_eq!(test.latest().result.outcome, Failed);
+    }
 }
