@@ -79,17 +79,20 @@ impl LeaderVolumes {
         }
         let state = self.store.snapshot();
         // Listing reads every snapshot, and a backup needs the list only if its volumes are new.
-        match task
-            .work
-            .replica()
-            .filter(|(id, slot)| !opens || state.volumes().backups_of(*id, *slot).last.is_none())
-        {
-            Some(replica) => {
-                let (service, slot) = (service(&state, replica)?.spec.name.clone(), Some(number(replica.1)));
-                self.call(task.node, Task::ListBackups(v1::ListVolumeBackups { service, slot }), &|_| {})
-                    .await
-            }
-            None => Ok(v1::VolumeTaskResult::default()),
+        let known = |(id, slot): ReplicaKey| state.volumes().backups_of(id, slot);
+        let Some(replica) = task.work.replica().filter(|one| !opens || known(*one).last.is_none()) else {
+            return Ok(v1::VolumeTaskResult::default());
+        };
+        let (service, slot) = (service(&state, replica)?.spec.name.clone(), Some(number(replica.1)));
+        let list = Task::ListBackups(v1::ListVolumeBackups { service, slot });
+        let listed = self.call(task.node, list, &|_| {}).await?;
+        // New volumes must not supersede earlier backups only because their location is down.
+        let is_unknown = listed.backups.is_empty()
+            && known(replica).diverged
+            && !matches!(task.work, VolumeWork::Backup { fresh_start: true, .. });
+        match listed.unreadable_locations.iter().find(|_| is_unknown) {
+            Some((location, cause)) => Err(VolumeError::Rejected(format!("cannot read {location}: {cause}"))),
+            None => Ok(listed),
         }
     }
 }

@@ -8,7 +8,7 @@ use skein_common::{NodeId, Timestamp, instance::Slot};
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataNeed, NodeData, Service},
-    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
+    storage::volume_tasks::{TaskStep, VolumeWork},
 };
 
 /// The backups of one volume or host path.
@@ -82,11 +82,13 @@ impl BackupGap {
 #[must_use]
 pub fn backup_copies(state: &ClusterState, node: NodeId, at: Timestamp) -> u32 {
     let config = &state.settings().config.volume_backups;
-    let is_copied = |task: &VolumeTask| {
-        task.work == VolumeWork::Upload && task.step == TaskStep::Succeeded && at < task.created_at
-    };
-    let is_outside = config.outside().is_some()
-        && (!config.uploads() || state.volume_tasks().all().map(AsRef::as_ref).any(is_copied));
+    let tasks = || state.volume_tasks().all();
+    // An upload misses a backup that is still running.
+    let saving = tasks().filter(|one| one.created_at == at && matches!(one.work, VolumeWork::Backup { .. }));
+    let saved_at = saving.map(|one| one.deadline).fold(at, Ord::max);
+    let mut uploads = tasks().filter(|one| one.work == VolumeWork::Upload && one.step == TaskStep::Succeeded);
+    let is_outside =
+        config.outside().is_some() && (!config.uploads() || uploads.any(|one| saved_at <= one.created_at));
     let holders = state.holders_of_backup(at).filter(|_| config.saves_in_cluster());
     holders.map(|holder| u32::from(holder.id != node)).sum::<u32>() + u32::from(is_outside)
 }

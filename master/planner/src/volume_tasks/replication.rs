@@ -147,7 +147,7 @@ impl VolumePlanner {
         self.tasks.active().any(|task| task.work == VolumeWork::Replicate)
     }
 
-    pub(super) fn holds(&self, node: &Node) -> bool {
+    fn holds(&self, node: &Node) -> bool {
         self.state.settings().backup_holders.nodes.contains(&node.id)
     }
 

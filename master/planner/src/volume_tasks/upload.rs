@@ -24,11 +24,16 @@ pub fn may_upload(state: &ClusterState) -> bool {
 }
 
 impl VolumePlanner {
-    /// The node for an upload, if the cluster makes any.
+    /// The node of the last upload. After a failure it is the next one, because a node may be outdated or cut off.
     #[must_use]
     pub fn uploader(&self) -> Option<NodeId> {
         let nodes = self.possible_holders().filter(|_| may_upload(&self.state));
-        nodes.min_by_key(|node| !self.holds(node)).map(|node| node.id)
+        let last = self.latest_finished(|task| task.work == VolumeWork::Upload);
+        nodes.map(|node| node.id).min_by_key(|id| {
+            last.map(
+                |last| if last.step == TaskStep::Succeeded { *id != last.node } else { *id <= last.node },
+            )
+        })
     }
 
     pub(super) fn due_upload(&self) -> Option<(VolumeWork, NodeId)> {

@@ -5,6 +5,7 @@ use skein_master_state::testing::node;
 use super::*;
 use crate::{
     disruption::Purpose,
+    volume_backups::protection::backup_copies,
     volume_tasks::holders::{FileStep, Files, StoredCopy, plan, view_for_writing, write_targets},
 };
 
@@ -215,9 +216,20 @@ fn an_upload_follows_each_backup_and_its_failure_delays_none() {
     let backup = VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false, omits_host_paths: false };
     assert!(!end(&mut leader, 901, VolumeWork::Upload, TaskStep::Succeeded));
     assert!(end(&mut leader, 902, backup.clone(), TaskStep::Succeeded));
+    assert_eq!(leader.planner().uploader(), Some(node));
     assert!(!end(&mut leader, 903, VolumeWork::Upload, TaskStep::Failed));
+    assert_ne!(leader.planner().uploader(), Some(node));
     leader.0.pass(Duration::from_mins(10));
     assert!(leader.planner().due_upload().is_some());
+
+    // An upload that overlaps with a backup does not count as its copy.
+    let slow = leader.planner().new_task(VolumeTaskId::from_random(906), backup.clone(), node);
+    let copies = |leader: &Leader| backup_copies(&leader.0.state, node, slow.created_at);
+    let before = copies(&leader);
+    end(&mut leader, 907, VolumeWork::Upload, TaskStep::Succeeded);
+    leader.0.pass(second);
+    leader.commit(leader.planner().enter(&slow, TaskStep::Succeeded, Vec::new()));
+    assert_eq!(copies(&leader), before);
 
     assert!(end(&mut leader, 904, VolumeWork::Upload, TaskStep::Writing));
     let planner = leader.planner();
