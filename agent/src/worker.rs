@@ -23,6 +23,7 @@ mod prober;
 pub(crate) mod project_watch;
 pub(crate) mod resizer;
 pub(crate) mod route_check;
+mod seal_guard;
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -70,7 +70,8 @@ pub use self::job::{DEFAULT_BACKOFF_LIMIT, JobPhase, JobPolicy, JobRun, Schedule
 pub use self::labels::{
     BACKUP_LABEL, CONTAINER_NAME_LABEL, ContainerLabels, DATA_GROUP_LABEL, FOREIGN_WRITERS_LABEL,
     FREE_PORTS_LABEL, IMAGE_LABEL, MOVABLE_LABEL, OPEN_PORTS_LABEL, PULLED_LABEL, REPLICA_PORTS_LABEL,
-    RESERVED_NAMES_LABEL, RESTARTED_LABEL, RestartMarks, STACK_LABEL, ServiceLabels, USE_ALIASES_LABEL,
+    RESERVED_NAMES_LABEL, RESTARTED_LABEL, RestartMarks, SEALED_LABEL, STACK_LABEL, ServiceLabels,
+    USE_ALIASES_LABEL,
 };
 pub use self::logging::LoggingConfig;
 pub use self::mount::{

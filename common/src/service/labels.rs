@@ -32,6 +32,8 @@ pub const USE_ALIASES_LABEL: &str = "skein.use-aliases";
 // These are container labels, because their change must replace the instances.
 pub const PULLED_LABEL: &str = "skein.pulled";
 pub const RESTARTED_LABEL: &str = "skein.restarted";
+/// Tells the agent that the container belongs to a sealed copy.
+pub const SEALED_LABEL: &str = "skein.sealed";
 
 /// The meaning of a service's labels. The planner reads them for every instance, so an accessor looks up only its own
 /// label, and does not allocate.

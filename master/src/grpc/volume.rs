@@ -281,7 +281,13 @@ fn invalid(field: &str, why: impl Into<String>) -> CallError {
     found.into()
 }
 
-fn check_volume_name(field: &str, name: &str) -> Result<(), CallError> {
+fn check_volume_name(state: &ClusterState, field: &str, name: &str) -> Result<(), CallError> {
+    if let Some(copy) = state.copy_reserving(name) {
+        return Err(invalid(
+            field,
+            format!("{name} would be deleted with the copy {copy}: choose another name"),
+        ));
+    }
     let why = "a volume name must have at least 2 characters (letters, digits, _ . or -) and begin with a letter \
                or digit";
     if is_volume_name(name) { Ok(()) } else { Err(invalid(field, format!("{name:?} is not allowed: {why}"))) }

@@ -97,6 +97,12 @@ impl ClusterState {
         self.seals.values()
     }
 
+    /// The copy whose cleanup would delete a volume with this name.
+    #[must_use]
+    pub fn copy_reserving(&self, name: &str) -> Option<&String> {
+        self.seals.keys().find(|copy| has_prefix(name, copy))
+    }
+
     /// # Errors
     /// The seal could not hold, or the copy would take over names that are in use.
     pub fn check_new_copy(&self, seal: &Seal) -> Result<(), Rejection> {

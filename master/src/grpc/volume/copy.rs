@@ -19,7 +19,7 @@ pub(super) async fn copy(
 ) -> Result<VolumeResponseStream<v1::CopyVolumeResponse>, CallError> {
     let v1::CopyVolumeRequest { node, name, to_node, new_name, while_used } = request;
     required(&[("node", &node), ("name", &name), ("new_name", &new_name)])?;
-    check_volume_name("new_name", &new_name)?;
+    check_volume_name(state, "new_name", &new_name)?;
     let from = read::node(state, &node)?.id;
     let to = if to_node.is_empty() { from } else { read::node(state, &to_node)?.id };
     let (volumes, node) = (leader.volumes.clone(), state.node_name(to));

@@ -277,7 +277,7 @@ async fn extract(
         .into());
     }
     for volume in &volumes {
-        check_volume_name("new_volume", volume)?;
+        check_volume_name(&leader.volumes.planner().state, "new_volume", volume)?;
         current_call::record_changed_object(|| format!("volume {volume}"));
         leader.volumes.check_absent(node, volume).await?;
     }

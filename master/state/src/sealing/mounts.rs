@@ -26,6 +26,16 @@ pub(super) fn needs_host(mount: &Mount) -> bool {
     })
 }
 
+/// Whether the nearest mount around this subpath already shows it at the same place.
+fn is_implied(mount: &Mount, all: &[Mount]) -> bool {
+    let mut above = Path::new(&mount.target).ancestors().skip(1);
+    above.find_map(|path| all.iter().find(|one| Path::new(&one.target) == path)).is_some_and(|outer| {
+        let inside = Path::new(&mount.options.subpath).strip_prefix(&outer.options.subpath);
+        (&outer.source, outer.read_only) == (&mount.source, mount.read_only)
+            && inside.is_ok_and(|path| Path::new(&outer.target).join(path) == Path::new(&mount.target))
+    })
+}
+
 impl Seal {
     /// The copy's volume for a name in a backup of this service of the source. `None` = it is a host path inside
     /// another one, whose backup contains it.
@@ -93,7 +103,8 @@ impl Seal {
                 }
             }
         }
-        own
+        // A subpath requires Docker 26.
+        own.iter().filter(|mount| !is_implied(mount, &own)).cloned().collect()
     }
 
     fn own_mount(&self, mount: &Mount) -> Mount {

@@ -17,7 +17,7 @@ use skein_common::{
     service::{
         BACKUP_LABEL, BackupMethod, BackupPolicy, BalancePolicy, ContainerOptions, ContainerSpec,
         DATA_GROUP_LABEL, IMAGE_LABEL, MOVABLE_LABEL, NetworkAttachment, PULLED_LABEL, PortPublishing,
-        RESERVED_NAMES_LABEL, RESTARTED_LABEL, STACK_LABEL, ServiceAvailability, ServiceMode,
+        RESERVED_NAMES_LABEL, RESTARTED_LABEL, SEALED_LABEL, STACK_LABEL, ServiceAvailability, ServiceMode,
         ServiceNetworking, ServicePath, ServiceSpec, USE_ALIASES_LABEL, service_key,
     },
 };
@@ -224,6 +224,7 @@ impl Seal {
         }
         // Proxies and schedulers that watch Docker would take the container for one of production.
         labels.retain(|label, _| [PULLED_LABEL, RESTARTED_LABEL].contains(&label.as_str()));
+        labels.insert(SEALED_LABEL.to_owned(), self.stack.clone());
         // Log drivers connect from the node.
         (*dns, *logging, *oom_score_adj) = (Vec::new(), None, OOM_SCORE);
         container.change_options(|options| {

@@ -113,6 +113,8 @@ fn a_copy_writes_only_to_its_own_volumes() {
     let (later, _) =
         seal.sealed_specs(&[Arc::new(service("review", "db", &[mount("/srv/app/db:/db")]))], |_| true);
     assert_eq!(mounts(&later[0]), ["review_path.srv.app/db:/db"]);
+    let nested = service("review", "web", &["/srv/app:/app", "/srv/app/db:/app/db"].map(mount));
+    assert_eq!(mounts(&seal.sealed_specs(&[Arc::new(nested)], |_| true).0[0]), ["review_path.srv.app:/app"]);
 }
 
 #[test]
@@ -162,7 +164,8 @@ fn a_copy_is_reached_only_from_inside_under_the_names_of_its_source() {
         ("shop-web-1", "review-web-1")
     );
     assert_eq!(owners::published_ports(web).count(), 0);
-    assert_eq!((web.container.labels.len(), &web.container.logging, web.placement.priority), (0, &None, 0));
+    assert_eq!(Vec::from_iter(web.container.labels.keys()), [skein_common::service::SEALED_LABEL]);
+    assert_eq!((&web.container.logging, web.placement.priority), (&None, 0));
     assert!(!web.accepts_backups());
 }
 
@@ -274,6 +277,9 @@ fn no_change_breaks_a_seal() {
     }
     let switch = cluster.configure_network(|config| config.mode = Some(NetworkMode::Shared));
     assert!(switch.unwrap_err().to_string().contains("isolate the copy review"));
+
+    let reserved = ["review_data", "review2_data"].map(|name| cluster.state.copy_reserving(name).is_some());
+    assert_eq!(reserved, [true, false]);
 
     let mut updated = ServiceSpec::clone(&db.spec);
     updated.container.image = "db:2".to_owned();

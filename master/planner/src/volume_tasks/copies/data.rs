@@ -91,6 +91,7 @@ impl VolumePlanner {
         let first_dump = saved.iter().position(|one| one.volumes.is_empty());
         for (position, one) in saved.into_iter().enumerate() {
             let (node, slot, into) = (nodes[&one.origin], one.slot, one.into.name.clone());
+            self.check_subpaths(copy, one.into, node)?;
             writes.extend(one.latest.clone().map(|backup| (node, backup)));
             steps.extend((first_dump == Some(position)).then(|| step(&seal.stack, CopyStep::StartLoaders)));
             let backup = one.latest.filter(|_| !request.takes_backup());
@@ -101,6 +102,25 @@ impl VolumePlanner {
             });
         }
         Ok(DataPlan { steps, writes, uncovered: uncovered.into_iter().map(|(_, text)| text).collect() })
+    }
+
+    /// An older engine would reject the container, and a drill would blame the backups.
+    fn check_subpaths(&self, copy: &DeployStack, into: &ServiceSpec, node: NodeId) -> Result<(), String> {
+        let engine = self.state.node(node).map(|one| one.description.runtime_version.as_str());
+        let major =
+            engine.and_then(|text| text.strip_prefix("docker ")?.split('.').next()?.parse::<u32>().ok());
+        let mut mounts = copy.services.iter().flat_map(|spec| &spec.container.mounts);
+        let nested = mounts.find(|one| {
+            !one.options.subpath.is_empty() && into.local_volumes().any(|own| own.source == one.source)
+        });
+        nested.filter(|_| major.is_some_and(|major| major < 26)).map_or(Ok(()), |mount| {
+            Err(format!(
+                "the source of the mount at {} is inside another writable path, so a copy needs Docker 26 or newer: \
+                 upgrade Docker on {}, or move that path out",
+                mount.target,
+                self.state.node_name(node)
+            ))
+        })
     }
 
     fn copied_replicas<'a>(&'a self, seal: &'a Seal, copy: &'a DeployStack) -> Vec<CopiedReplica<'a>> {

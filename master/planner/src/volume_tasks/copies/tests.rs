@@ -383,3 +383,28 @@ fn drills_follow_their_schedule() {
     site.drill();
     assert_eq!([1, 7 * 24].map(|hours| is_due_after(&mut site, hours)), [false, true]);
 }
+
+#[test]
+fn a_path_inside_another_is_refused_on_an_engine_without_subpaths() {
+    let mut specs = shop();
+    let mut inner = specs[1].container.mounts[1].clone();
+    (inner.source, inner.target) = ("/srv/media/cache".to_owned(), "/cache".to_owned());
+    specs[1].container.mounts.push(inner);
+    let mut site = Site::new(specs);
+    for (engine, is_refused) in [("docker 20.10.24+dfsg1", true), ("docker 26.1.5", false)] {
+        for node in site.cluster.state.clone().nodes() {
+            let mut description = skein_master_state::testing::node(&node.description.name);
+            engine.clone_into(&mut description.runtime_version);
+            let (id, description) = (node.id, Arc::new(description));
+            site.cluster.accept(CommandKind::RegisterNode {
+                id,
+                description,
+                incarnation: 1,
+                replaces: None,
+            });
+        }
+        let request = site.request(CopyPurpose::Clone);
+        let refusal = site.planner().plan_copy(&request, &site.survey).err();
+        assert_eq!(refusal.map(|text| text.contains("needs Docker 26")), is_refused.then_some(true));
+    }
+}
