@@ -193,20 +193,17 @@ impl LeaderVolumes {
         data.filter(|one| matches!(one.kind, DataKind::Volume | DataKind::AnonymousVolume))
             .map(|one| one.source)
             .chain(state.volumes().left_on(node).map(|(source, _)| source.clone()))
+            // The cleanup of a copy deletes only what has the agent's label.
+            .filter(|name| state.copy_reserving(name).is_none())
             .collect()
     }
 
     /// The volumes that tasks can name on one node.
     pub async fn of_node(&self, node: NodeId) -> Result<Vec<v1::NodeVolume>, VolumeError> {
-        Ok(self.all_of_node(node).await?.into_iter().filter(|one| !one.left_behind).collect())
+        Ok(self.list_on(node, true).await?.into_iter().filter(|one| !one.left_behind).collect())
     }
 
-    /// Also lists what moves to or from a project's home have left behind.
-    pub async fn all_of_node(&self, node: NodeId) -> Result<Vec<v1::NodeVolume>, VolumeError> {
-        self.list_on(node, false).await
-    }
-
-    /// Like [`Self::all_of_node`], but can skip the sizes, for which the agent walks every volume.
+    /// Also lists what moves to or from a project's home have left behind. For sizes, the agent walks every volume.
     pub async fn list_on(&self, node: NodeId, omit_sizes: bool) -> Result<Vec<v1::NodeVolume>, VolumeError> {
         let request = v1::ListNodeVolumes { adopted: self.adopted(node), omit_sizes, ..Default::default() };
         Ok(self.query(node, Task::ListVolumes(request)).await?.volumes)

@@ -1,6 +1,7 @@
 //! Measures the disk usage of volumes, without making a listing wait for a large one.
 //!
-//! Invariant: a small volume is measured on request. A large one has a thread, whose latest result is returned.
+//! Invariant: a small volume is measured on request. A large one has a thread, whose latest result is returned;
+//! a listing waits only for the first.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -12,13 +13,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use skein_storage_protocol::paths;
 
 /// The most entries that a listing reads in one volume.
 const SMALL: usize = 2_000;
-/// A large volume is measured again after each listing, and otherwise this often.
-const REFRESH_EVERY: Duration = Duration::from_hours(1);
+/// How long a listing waits for the first results of all volumes.
+pub(super) const FIRST_WITHIN: Duration = Duration::from_secs(5);
+/// A large volume is measured again after each listing, and otherwise after this multiple of the time that it takes.
+const REFRESH: u32 = 500;
 /// A thread rests for this multiple of the time that it has worked.
 const REST: u32 = 20;
 /// The unit of the block count in `stat`.
@@ -29,9 +32,10 @@ type Content = (PathBuf, u64);
 
 /// The latest size of each large volume, and the channel that wakes its thread.
 static LARGE: Mutex<BTreeMap<Content, (Option<u64>, SyncSender<()>)>> = Mutex::new(BTreeMap::new());
+static MEASURED: Condvar = Condvar::new();
 
-/// `None` = it is unreadable, or its first measurement is under way. Blocks.
-pub(super) fn size(folder: &Path) -> Option<u64> {
+/// `None` = it is unreadable, or its first measurement outlasts the deadline. Blocks.
+pub(super) fn size(folder: &Path, deadline: Instant) -> Option<u64> {
     if let Some(bytes) = measure(folder, SMALL).ok()? {
         return Some(bytes);
     }
@@ -40,15 +44,16 @@ pub(super) fn size(folder: &Path) -> Option<u64> {
         return None;
     }
     let (content, mut large) = (content(folder)?, LARGE.lock());
-    if let Some((bytes, wake)) = large.get(&content) {
+    if let Some((_, wake)) = large.get(&content) {
         // If the channel is full, a measurement is already due.
         let _ = wake.try_send(());
-        return *bytes;
+    } else {
+        let ((wake, woken), own) = (sync_channel(1), content.clone());
+        thread::Builder::new().spawn(move || follow(&own, &woken)).ok()?;
+        large.insert(content.clone(), (None, wake));
     }
-    let ((wake, woken), own) = (sync_channel(1), content.clone());
-    thread::Builder::new().spawn(move || follow(&own, &woken)).ok()?;
-    large.insert(content, (None, wake));
-    None
+    MEASURED.wait_while_until(&mut large, |all| matches!(all.get(&content), Some((None, _))), deadline);
+    large.get(&content)?.0
 }
 
 fn content(folder: &Path) -> Option<Content> {
@@ -60,8 +65,10 @@ fn follow(own: &Content, woken: &Receiver<()>) {
         let began = Instant::now();
         let Ok(bytes) = measure(&own.0, usize::MAX) else { break };
         LARGE.lock().entry(own.clone()).and_modify(|(latest, _)| *latest = bytes);
-        thread::sleep(began.elapsed() * REST);
-        let _ = woken.recv_timeout(REFRESH_EVERY);
+        MEASURED.notify_all();
+        let took = began.elapsed();
+        thread::sleep(took * REST);
+        let _ = woken.recv_timeout((took * REFRESH).clamp(Duration::from_mins(1), Duration::from_hours(1)));
     }
     LARGE.lock().remove(own);
 }
@@ -101,20 +108,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_volume_is_measured_in_the_background_and_links_count_once() {
+    fn the_first_listing_has_the_size_of_a_large_volume_and_links_count_once() {
         let directory = tempfile::tempdir().unwrap();
         let (folder, file) = (directory.path(), directory.path().join("file"));
         fs::write(&file, "data").unwrap();
         let link = |number: usize| fs::hard_link(&file, folder.join(number.to_string())).unwrap();
         (1..SMALL).for_each(link);
         let expected = Some(file.metadata().unwrap().blocks() * BLOCK);
-        assert_eq!(size(folder), expected);
+        assert_eq!(size(folder, Instant::now()), expected);
         link(SMALL);
-        assert_eq!(size(folder), None);
-        let deadline = Instant::now() + Duration::from_mins(1);
-        while size(folder).is_none() && Instant::now() < deadline {
-            thread::yield_now();
-        }
-        assert_eq!(size(folder), expected);
+        assert_eq!(size(folder, Instant::now() + Duration::from_mins(1)), expected);
+        fs::write(folder.join("new"), "data").unwrap();
+        assert!(size(folder, Instant::now()).is_some());
     }
 }

@@ -6,6 +6,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Instant,
 };
 
 use skein_common::service::is_system_path;
@@ -13,7 +14,7 @@ use skein_proto::{convert::timestamp_to_wire, v1};
 use skein_storage_protocol::paths;
 use tokio::task;
 
-use super::{VolumeTaskContext, home_volumes, replicated_volumes, sizes::size};
+use super::{VolumeTaskContext, home_volumes, replicated_volumes, sizes};
 use crate::{
     mirrors::directories,
     runtime::{VolumeUser, VolumeView},
@@ -52,10 +53,11 @@ pub(super) async fn list(
     }
     volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let measured = task::spawn_blocking(move || {
+        let deadline = (!omit_sizes).then(|| Instant::now() + sizes::FIRST_WITHIN);
         let describe = |volume: VolumeView| {
             let is_original =
                 replicated.get(&volume.name).is_some_and(|path| volume.folder != Path::new(path));
-            let described = describe(volume, &homes, omit_sizes);
+            let described = describe(volume, &homes, deadline);
             v1::NodeVolume { left_behind: described.left_behind || is_original, ..described }
         };
         volumes.into_iter().map(describe).collect()
@@ -63,7 +65,7 @@ pub(super) async fn list(
     measured.await.map_err(|panicked| panicked.to_string())
 }
 
-fn describe(volume: VolumeView, homes: &[v1::HomeVolume], omit_size: bool) -> v1::NodeVolume {
+fn describe(volume: VolumeView, homes: &[v1::HomeVolume], deadline: Option<Instant>) -> v1::NodeVolume {
     let home = homes.iter().find(|home| home.name == volume.name);
     let is_path = home.is_some_and(|home| volume.folder == Path::new(&home.path));
     let instances = volume.users.iter().filter_map(|user| user.instance.as_ref());
@@ -75,7 +77,7 @@ fn describe(volume: VolumeView, homes: &[v1::HomeVolume], omit_size: bool) -> v1
     let path = volume.folder.to_string_lossy();
     let is_readable = paths::split(&path).is_none() || directories::is_served(&path);
     v1::NodeVolume {
-        size_bytes: (is_readable && !omit_size).then(|| size(&volume.folder)).flatten(),
+        size_bytes: deadline.filter(|_| is_readable).and_then(|until| sizes::size(&volume.folder, until)),
         empty: volume.mounts.is_none()
             && is_readable
             && fs::read_dir(&volume.folder).is_ok_and(|mut entries| entries.next().is_none()),

@@ -48,8 +48,7 @@ impl NodeService for Api {
 
     async fn list_nodes(&self, request: Call<ListNodesRequest>) -> RpcResult<ListNodesResponse> {
         let request = request.into_inner();
-        let page =
-            PageRequest::decode(request.page_size, &request.page_token, "").map_err(CallError::from)?;
+        let page = PageRequest::decode(request.page_size, &request.page_token, "")?;
         let state = read::state(&self.store, request.consistency).await?;
         let rest = state.nodes().skip_while(|node| page.after.is_some_and(|after| node.id.get() <= after));
         let page = page.cut(rest, |node| node.id.get(), |node| view::node(&state, node));
@@ -100,15 +99,17 @@ impl NodeService for Api {
     }
 
     async fn delete_node(&self, request: Call<DeleteNodeRequest>) -> RpcResult<DeleteNodeResponse> {
+        let leader = on_leader!(self, NodeServiceClient::delete_node(&request));
         let (reference, force, expected, write) =
             decode::delete_node(request.into_inner()).map_err(CallError::from)?;
         match read::find(&self.store, |state| read::node(state, &reference)).await {
             Ok(node) => {
+                let before = self.store.snapshot();
                 if !force {
-                    check_no_data(&self.store.snapshot(), &node)?;
+                    check_no_data(&before, &node)?;
                 }
-                let kind = self.store.snapshot().node_removal(node.id, expected, force);
-                write.run(&self.store, kind).await?;
+                write.run(&self.store, before.node_removal(node.id, expected, force)).await?;
+                leader.volumes.note_removal(&before, &node).await;
             }
             // This is a retry, and the node has already been removed.
             Err(_) if write.original_outcome(&self.store.snapshot()).is_some() => {}

@@ -8,11 +8,11 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use skein_common::NodeId;
+use skein_common::{NodeId, node::Node};
 use skein_master_planner::volume_tasks::{
     ReplicaKey,
     catalog::Snapshot,
-    restore_points::{AsideVolume, left_behind, replaced_on},
+    restore_points::{AsideVolume, left_behind, record_removal, replaced_on},
 };
 use skein_master_state::{
     ClusterState, CommandKind,
@@ -72,6 +72,15 @@ impl LeaderVolumes {
             }
         }
         points
+    }
+
+    /// `before` still has the node. If this fails, a deployment merely reports the machine's volumes as unknown.
+    pub async fn note_removal(&self, before: &ClusterState, node: &Node) {
+        let effects = record_removal(before, node);
+        if !effects.is_empty() && self.store.snapshot().node(node.id).is_none() {
+            let _deciding = self.deciding.lock().await;
+            let _ = self.propose(CommandKind::VolumeTask(self.planner().record(effects).update)).await;
+        }
     }
 
     /// Performs the step of a restore that reads a copy: uploads that, unless the replica continues with it in place.

@@ -126,7 +126,7 @@ impl LeaderVolumes {
         stack: &str,
         removal: &StackRemoval,
     ) -> Vec<Result<String, VolumeError>> {
-        let mut volumes = match async { self.all_of_node(self.reach(&[node]).await?).await }.await {
+        let mut volumes = match async { self.list_on(self.reach(&[node]).await?, true).await }.await {
             Ok(volumes) => volumes,
             Err(error) => return vec![Err(error)],
         };

@@ -167,7 +167,7 @@ fn other_holder<'a>(
             && other.suits(&one.service.spec)
             && state.volumes().data_on(other.id, state.time()).iter().all(|known| known.source != one.source)
             // A lost server has joined again, with the volume that a restore has superseded.
-            && state.volumes().left_on(other.id).all(|(source, _)| *source != one.source)
+            && state.volumes().left_on(other.id).all(|(source, left)| *source != one.source || left.successor == left.node)
     })
 }
 

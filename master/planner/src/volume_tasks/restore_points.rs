@@ -5,7 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::{NodeId, Timestamp, instance::Slot, node::Liveness, random::mix};
+use skein_common::{
+    NodeId, Timestamp,
+    instance::Slot,
+    node::{Liveness, Node},
+    random::mix,
+};
 use skein_master_state::{
     ClusterState, FeatureLevel,
     state::{DataNeed, Service},
@@ -106,6 +111,54 @@ pub fn best_copy_of(state: &ClusterState, node: NodeId, volume: &str) -> Option<
     Some(state.slot_name(service, *slot))
 }
 
+/// Why the node must stay although no replica uses its volumes, as the rest of a sentence about it.
+#[must_use]
+pub fn best_copy_on(state: &ClusterState, node: NodeId) -> Option<String> {
+    let data = state.volumes().data_on(node, state.time());
+    let is_used =
+        |name: &String| data.iter().any(|one| one.source == *name && one.need != DataNeed::LeftBehind);
+    let all = data.iter().map(|one| &one.source).chain(state.volumes().left_on(node).map(|(name, _)| name));
+    all.filter(|name| !is_used(name)).find_map(|name| {
+        let replica = best_copy_of(state, node, name)?;
+        Some(format!("has {name}, which may be the latest surviving data of {replica} (see skein volume backups {replica})"))
+    })
+}
+
+/// The replica's current data on `from`, as a copy that only its ID selects.
+fn leave(
+    state: &ClusterState,
+    service: &Service,
+    slot: Slot,
+    from: &Node,
+    successor: NodeId,
+) -> Option<LeftCopy> {
+    let copy = LeftCopy {
+        node: from.id,
+        node_name: from.description.name.clone(),
+        at: if from.liveness == Liveness::Ready { state.time() } else { from.liveness_at },
+        sources: sources(state, service, slot),
+        is_original: false,
+        is_new: state.volumes().backups_of(service.id, slot).last.is_none(),
+        successor,
+    };
+    (!copy.sources.is_empty()).then_some(copy)
+}
+
+/// Records the data on a node that is being removed, because its machine may join again. Until a restore, each copy is
+/// its own successor.
+#[must_use]
+pub fn record_removal(state: &ClusterState, node: &Node) -> Vec<VolumeEffect> {
+    let record = |(id, slot)| {
+        let service = state.service(id).filter(|_| state.level() >= FeatureLevel::EIGHTH)?;
+        let mut copies = state.volumes().left_copies(service, slot).to_vec();
+        copies.retain(|one| one.holder(state) != Some(node.id));
+        copies.push(leave(state, service, slot, node, node.id)?);
+        let is_unsaved = state.volumes().backups_of(id, slot).unsaved_since.is_some();
+        Some(VolumeEffect::Continued { service: id, slot, copies, is_unsaved })
+    };
+    state.volumes().replicas_tied_to(node.id).into_iter().filter_map(record).collect()
+}
+
 fn point(state: &ClusterState, service: &Service, slot: Slot, copy: NodeCopy, at: Timestamp) -> Snapshot {
     let node = state.node_name(copy.node);
     let text = copy.sources.values().chain([&node]).flat_map(|one| one.bytes());
@@ -156,20 +209,10 @@ impl VolumePlanner {
             copy.successor = to;
             copy.is_original &= !matches!(how, Succession::Restore { at, .. } if at != Some(copy.at));
         }
-        let left = from.map(|from| LeftCopy {
-            node: from.id,
-            node_name: from.description.name.clone(),
-            at: match how {
-                Succession::Move(at) => at,
-                Succession::Restore { .. } if from.liveness == Liveness::Ready => state.time(),
-                Succession::Restore { .. } => from.liveness_at,
-            },
-            sources: sources(state, service, slot),
-            is_original: matches!(how, Succession::Move(_)) && !known.lacks_data(),
-            is_new: known.last.is_none(),
-            successor: to,
-        });
-        copies.extend(left.filter(|one| !one.sources.is_empty()));
+        copies.extend(from.and_then(|from| leave(state, service, slot, from, to)).map(|left| match how {
+            Succession::Move(at) => LeftCopy { at, is_original: !known.lacks_data(), ..left },
+            Succession::Restore { .. } => left,
+        }));
         copies.drain(..copies.len().saturating_sub(MAX_LEFT_COPIES));
         let is_unsaved = !matches!(how, Succession::Restore { is_foreign: false, .. });
         (copies != before || is_unsaved || known.unsaved_since.is_some()).then_some(VolumeEffect::Continued {

@@ -24,7 +24,7 @@ use skein_master_state::{
     },
 };
 
-use super::{OperationKey, ReplicaKey, Transition, VolumePlanner};
+use super::{OperationKey, ReplicaKey, Transition, VolumePlanner, restore_points::best_copy_on};
 
 /// What a user wants to retire.
 #[derive(Debug, Clone, Copy)]
@@ -154,6 +154,9 @@ fn check_node(state: &ClusterState, node: &Node) -> Result<(), String> {
              --node {name}",
             data.source, data.owner
         ));
+    }
+    if let Some(copy) = best_copy_on(state, node.id) {
+        return Err(format!("it {copy}: restore that replica first"));
     }
     if let Some(service) = unschedulable_service(state, node.id) {
         return Err(format!(

@@ -13,7 +13,7 @@ use skein_common::{
 };
 use skein_master_consensus::store::{Member, MemberHealth, Role};
 use skein_master_planner::mirrors::condition;
-use skein_master_planner::volume_tasks::restore_points::best_copy_of;
+use skein_master_planner::volume_tasks::restore_points::{best_copy_of, best_copy_on};
 use skein_master_planner::{
     disruption::Purpose,
     orchestrator::{
@@ -310,8 +310,10 @@ fn maintenance(state: &ClusterState, node: &Node) -> Option<v1::NodeMaintenance>
 #[must_use]
 pub fn removal_obstacle(state: &ClusterState, node: &Node) -> Option<String> {
     let assessment = Purpose::Removal.assess(state, state.time());
-    let (blocker, data) =
-        (assessment.node_blockers(node).into_iter().next()?, assessment.blocking_data(node.id));
+    let Some(blocker) = assessment.node_blockers(node).into_iter().next() else {
+        return best_copy_on(state, node.id);
+    };
+    let data = assessment.blocking_data(node.id);
     Some(if data.is_empty() {
         format!("is protected, because {}", blocker.reason)
     } else {

@@ -190,3 +190,47 @@ async fn a_new_image_follows_a_backup_or_is_deployed_with_a_warning() {
     repository.lock().unwrap().problem = Some(("backup", "the disk is full"));
     assert_eq!(release("db:3").await, (2, true));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_the_best_surviving_copy_nor_its_node_is_removed_by_default() {
+    let (heartbeat, down_after) = (Duration::from_millis(500), Duration::from_secs(2));
+    let liveness = LivenessConfig { heartbeat, down_after, grace: down_after, ..LivenessConfig::default() };
+    let (master, _folder, _) = start_at(liveness, FeatureLevel::NEWEST).await;
+    let (repository, mut services) =
+        (SharedFakeRepository::default(), ServiceServiceClient::new(channel(&master)));
+    agent(&master, 1, &repository).await;
+    services.apply_service(apply_request(&db(None))).await.unwrap();
+    assert_eq!(ready(&master).await, "n1");
+    let lost = agent(&master, 2, &repository).await;
+    let scale = |count| v1::ScaleServiceRequest {
+        service: "db".to_owned(),
+        replicas: Some(count),
+        ..Default::default()
+    };
+    services.scale_service(scale(0)).await.unwrap();
+    let mut volumes = VolumeServiceClient::new(channel(&master));
+    let request =
+        v1::MoveVolumesRequest { target: "db".to_owned(), to_node: "n2".to_owned(), ..Default::default() };
+    let mut responses =
+        until("the stop", async || volumes.move_volumes(request.clone()).await.ok()).await.into_inner();
+    while within_timeout("the move", responses.message()).await.unwrap().is_some() {}
+    services.scale_service(scale(1)).await.unwrap();
+    assert_eq!(ready(&master).await, "n2");
+    lost.abort();
+    until("the loss of n2", async || {
+        (master.store().snapshot().node_by_name("n2")?.liveness == Liveness::Down).then_some(())
+    })
+    .await;
+
+    let mut nodes = v1::node_service_client::NodeServiceClient::new(channel(&master));
+    let node = v1::DeleteNodeRequest { node: "n1".to_owned(), ..Default::default() };
+    let volume =
+        v1::RemoveVolumeRequest { node: "n1".to_owned(), name: "data".to_owned(), ..Default::default() };
+    for refused in
+        [nodes.delete_node(node).await.unwrap_err(), volumes.remove_volume(volume.clone()).await.unwrap_err()]
+    {
+        assert!(refused.message().contains("the latest surviving data of db.1"), "{refused}");
+    }
+    volumes.remove_volume(v1::RemoveVolumeRequest { accept_data_loss: true, ..volume }).await.unwrap();
+    master.halt().await;
+}

@@ -20,7 +20,7 @@ use skein_master_state::{
 use crate::{
     disruption::{Purpose, delays_drain},
     mirrors::condition,
-    volume_tasks::{ReplicaKey, VolumePlanner, operations::StepStart},
+    volume_tasks::{ReplicaKey, VolumePlanner, operations::StepStart, restore_points::best_copy_on},
 };
 
 /// How long the planner and the agents may take to react to the previous step. After that, waiting helps only where
@@ -151,6 +151,9 @@ impl VolumePlanner {
             return Progress::Awaits(format!(
                 "other nodes have not copied the backups and images of {name} yet"
             ));
+        }
+        if let Some(copy) = best_copy_on(state, node.id) {
+            return Progress::Blocked(format!("{name} {copy}"));
         }
         match Purpose::Removal.assess(state, state.time()).node_blockers(node).first() {
             Some(blocker) => Progress::Blocked(format!("{name} is still needed, because {}", blocker.reason)),

@@ -10,7 +10,7 @@ use crate::{
     volume_tasks::{
         catalog::Obstacle,
         node_restore::NodeRestoreRequest,
-        restore_points::{AsideVolume, best_copy_of, of_replica, replaced_on},
+        restore_points::{AsideVolume, best_copy_of, best_copy_on, of_replica, record_removal, replaced_on},
         restore_request::Replica,
     },
 };
@@ -74,7 +74,9 @@ impl Moved {
     }
 
     fn is_best_copy(&self) -> bool {
-        best_copy_of(&self.leader.0.state, self.from, "data").is_some()
+        let is_best = best_copy_of(&self.leader.0.state, self.from, "data").is_some();
+        assert_eq!(best_copy_on(&self.leader.0.state, self.from).is_some(), is_best);
+        is_best
     }
 }
 
@@ -221,4 +223,22 @@ fn the_remedy_for_suspended_backups_is_not_a_plain_retry() {
     let data = state.volumes().data_on(node, leader.0.now);
     let (_, remedy) = protection_on(state, node, &data, leader.0.now)["data"].gap.as_ref().unwrap().explain();
     assert!(remedy.ends_with("skein volume backup db.1 --fresh-start"), "{remedy}");
+}
+
+#[test]
+fn a_node_that_is_removed_before_the_restore_leaves_a_copy_too() {
+    let mut moved = Moved::new(None, true);
+    moved.leader.0.judge(moved.to, Liveness::Down);
+    let before = moved.leader.0.state.clone();
+    moved.leader.0.accept(before.node_removal(moved.to, None, true));
+    let effects = record_removal(&before, before.node(moved.to).unwrap());
+    moved.leader.commit(moved.leader.planner().record(effects));
+    let returned = moved.leader.0.add_node(node(&before.node_name(moved.to)));
+    let successors = |moved: &Moved| {
+        Vec::from_iter(moved.leader.0.state.volumes().left_on(returned).map(|(_, left)| left.successor))
+    };
+    assert_eq!(successors(&moved), [moved.to]);
+    moved.restore(&snapshot(), moved.from);
+    moved.leader.complete(TaskStep::Writing);
+    assert_eq!(successors(&moved), [moved.from]);
 }

@@ -56,7 +56,7 @@ impl VolumeIndex<'_> {
 
     /// The numbered replicas that would start without their data if the node were removed.
     #[must_use]
-    pub(crate) fn replicas_tied_to(self, node: NodeId) -> Vec<(ServiceId, Slot)> {
+    pub fn replicas_tied_to(self, node: NodeId) -> Vec<(ServiceId, Slot)> {
         // The users of a mirror continue on its other node.
         let services = self.state.services().filter(|one| {
             one.owner.is_none()
