@@ -71,6 +71,13 @@ pub struct ContainerIdentity {
     pub generation: Generation,
 }
 
+impl ContainerIdentity {
+    pub(crate) fn of(assignment: &Assignment, attempt: u32) -> Self {
+        let &Assignment { instance, service, slot, generation, .. } = assignment;
+        Self { instance, attempt, service, service_name: assignment.service_name.clone(), slot, generation }
+    }
+}
+
 /// The cluster and the node whose containers a runtime may see and touch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Owner {

@@ -11,35 +11,17 @@ use skein_common::metric::{
     load::{EjectionCause, LatencyHistogram, RequestCounts, bucket_start},
 };
 
-use super::page::ScrapePage;
+use super::page::{Figure, ScrapePage};
 
 /// The histogram's bucket bounds are 2ⁿ µs, from half a millisecond to 33 s.
 const BOUNDS: std::ops::RangeInclusive<u32> = 9..=25;
 
-/// Labels of one series.
-struct SeriesLabels<'a> {
-    service: &'a str,
-    port: String,
-    published: String,
-    protocol: String,
-    instance: String,
-}
-
-impl SeriesLabels<'_> {
-    fn labels(&self) -> [(&str, &str); 5] {
-        [
-            ("service", self.service),
-            ("port", &self.port),
-            ("published", &self.published),
-            ("protocol", &self.protocol),
-            ("instance_id", &self.instance),
-        ]
-    }
-}
+/// The labels of one series, in the order in which they are written.
+type SeriesLabels = Vec<(&'static str, String)>;
 
 pub fn write(page: &mut ScrapePage, ports: &[MeasuredPort]) {
     write_ports(page, ports);
-    let instances: Vec<(SeriesLabels<'_>, &MeasuredInstance)> = ports
+    let instances: Vec<(SeriesLabels, &MeasuredInstance)> = ports
         .iter()
         .flat_map(|port| port.instances.iter().map(move |instance| (series(port, instance), instance)))
         .collect();
@@ -60,19 +42,27 @@ pub fn write_descriptors(page: &mut ScrapePage, descriptors: MeasuredDescriptors
     page.single("skein_balancer_refused_connections_total", Some(descriptors.refused));
 }
 
-fn series<'a>(port: &'a MeasuredPort, instance: &MeasuredInstance) -> SeriesLabels<'a> {
-    SeriesLabels {
-        service: &port.name,
-        port: port.container_port.to_string(),
-        published: port.published.map(|port| port.to_string()).unwrap_or_default(),
-        protocol: port.protocol.to_string(),
-        instance: instance.instance.to_string(),
-    }
+fn port_labels(port: &MeasuredPort) -> SeriesLabels {
+    vec![
+        ("service", port.name.clone()),
+        ("port", port.container_port.to_string()),
+        ("published", port.published.map(|port| port.to_string()).unwrap_or_default()),
+        ("protocol", port.protocol.to_string()),
+    ]
+}
+
+fn series(port: &MeasuredPort, instance: &MeasuredInstance) -> SeriesLabels {
+    let mut labels = port_labels(port);
+    labels.push(("instance_id", instance.instance.to_string()));
+    labels
+}
+
+fn pairs(labels: &SeriesLabels) -> Vec<(&str, &str)> {
+    labels.iter().map(|(name, value)| (*name, value.as_str())).collect()
 }
 
 fn write_ports(page: &mut ScrapePage, ports: &[MeasuredPort]) {
-    type Figure = fn(&MeasuredPort) -> u64;
-    let families: [(&str, Figure); 5] = [
+    let families: [Figure<MeasuredPort>; 5] = [
         ("skein_balancer_endpoints", |port| port.instances.len() as u64),
         ("skein_balancer_waiting_requests", |port| port.front.waiting.into()),
         ("skein_balancer_refused_requests_total", |port| port.front.refused),
@@ -82,27 +72,16 @@ fn write_ports(page: &mut ScrapePage, ports: &[MeasuredPort]) {
     for (name, figure) in families {
         page.head(name);
         for port in ports {
-            let (number, published) = (
-                port.container_port.to_string(),
-                port.published.map(|port| port.to_string()).unwrap_or_default(),
-            );
-            let protocol = port.protocol.to_string();
-            let labels = [
-                ("service", port.name.as_str()),
-                ("port", &number),
-                ("published", &published),
-                ("protocol", &protocol),
-            ];
-            page.0.sample(name, &labels, &[], figure(port));
+            page.0.sample(name, &pairs(&port_labels(port)), &[], figure(port));
         }
     }
 }
 
-fn write_gauges(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>, &MeasuredInstance)]) {
+fn write_gauges(page: &mut ScrapePage, instances: &[(SeriesLabels, &MeasuredInstance)]) {
     let name = "skein_balancer_in_flight_requests";
     page.head(name);
     for (series, instance) in instances {
-        page.0.sample(name, &series.labels(), &[], instance.in_flight);
+        page.0.sample(name, &pairs(series), &[], instance.in_flight);
     }
     let name = "skein_balancer_instance_out";
     page.head(name);
@@ -114,13 +93,12 @@ fn write_gauges(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>, &Measured
             EjectionCause::Broken => "broken",
             EjectionCause::Check => "check",
         };
-        page.0.sample(name, &series.labels(), &[("cause", cause)], 1);
+        page.0.sample(name, &pairs(series), &[("cause", cause)], 1);
     }
 }
 
-fn write_counters(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>, &MeasuredInstance)]) {
-    type Figure = fn(&RequestCounts) -> u64;
-    let families: [(&str, Figure); 5] = [
+fn write_counters(page: &mut ScrapePage, instances: &[(SeriesLabels, &MeasuredInstance)]) {
+    let families: [Figure<RequestCounts>; 5] = [
         ("skein_balancer_tries_total", |counts| counts.tries),
         ("skein_balancer_retries_total", |counts| counts.retries),
         ("skein_balancer_ejections_total", |counts| counts.ejections),
@@ -130,12 +108,12 @@ fn write_counters(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>, &Measur
     for (name, figure) in families {
         page.head(name);
         for (series, instance) in instances {
-            page.0.sample(name, &series.labels(), &[], figure(&instance.counts));
+            page.0.sample(name, &pairs(series), &[], figure(&instance.counts));
         }
     }
 }
 
-fn write_request_outcomes(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>, &MeasuredInstance)]) {
+fn write_request_outcomes(page: &mut ScrapePage, instances: &[(SeriesLabels, &MeasuredInstance)]) {
     let name = "skein_balancer_requests_total";
     page.head(name);
     for (series, instance) in instances {
@@ -149,7 +127,7 @@ fn write_request_outcomes(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>,
             ("broken", ends.broken),
             ("abandoned", ends.abandoned),
         ] {
-            page.0.sample(name, &series.labels(), &[("class", class)], count);
+            page.0.sample(name, &pairs(series), &[("class", class)], count);
         }
     }
 }
@@ -157,7 +135,7 @@ fn write_request_outcomes(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>,
 fn write_histogram(
     text: &mut ExpositionWriter,
     name: &str,
-    series: &SeriesLabels<'_>,
+    series: &SeriesLabels,
     latencies: &LatencyHistogram,
     sum: Duration,
 ) {
@@ -168,10 +146,10 @@ fn write_histogram(
         while let Some((_, count)) = counts.next_if(|(index, _)| bucket_start(index + 1) <= bound) {
             below += count;
         }
-        text.sample(&bucket, &series.labels(), &[("le", &bound.as_secs_f64().to_string())], below);
+        text.sample(&bucket, &pairs(series), &[("le", &bound.as_secs_f64().to_string())], below);
     }
     let all = latencies.count();
-    text.sample(&bucket, &series.labels(), &[("le", "+Inf")], all);
-    text.sample(&format!("{name}_sum"), &series.labels(), &[], sum.as_secs_f64());
-    text.sample(&format!("{name}_count"), &series.labels(), &[], all);
+    text.sample(&bucket, &pairs(series), &[("le", "+Inf")], all);
+    text.sample(&format!("{name}_sum"), &pairs(series), &[], sum.as_secs_f64());
+    text.sample(&format!("{name}_count"), &pairs(series), &[], all);
 }

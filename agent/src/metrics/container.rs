@@ -42,11 +42,11 @@ const FIGURES: [(&str, SampleAccessor); 28] = [
     ("container_pressure_io_stalled_seconds_total", |sample| stalled(sample.stalls.io)),
 ];
 
-fn waiting(stall: Option<Stall>) -> Option<f64> {
+pub(super) fn waiting(stall: Option<Stall>) -> Option<f64> {
     Some(stall?.waiting.as_secs_f64())
 }
 
-fn stalled(stall: Option<Stall>) -> Option<f64> {
+pub(super) fn stalled(stall: Option<Stall>) -> Option<f64> {
     Some(stall?.stalled.as_secs_f64())
 }
 
@@ -78,14 +78,7 @@ fn write_limits(page: &mut ScrapePage, limits: &[(&MetricLabels, Resources)]) {
 
 /// The label `instance` is reserved: Prometheus sets it to the scraped target.
 fn labels(node: &str, container: &RunningContainer, assignment: &Assignment) -> MetricLabels {
-    let name = container_name(&ContainerIdentity {
-        instance: container.instance,
-        attempt: container.attempt,
-        service: assignment.service,
-        service_name: assignment.service_name.clone(),
-        slot: assignment.slot,
-        generation: assignment.generation,
-    });
+    let name = container_name(&ContainerIdentity::of(assignment, container.attempt));
     MetricLabels::from([
         ("id", format!("/docker/{}", container.container)),
         ("name", name),

@@ -4,9 +4,12 @@ use std::{fs, path::Path};
 
 use skein_common::metric::MetricLabels;
 
-use super::page::ScrapePage;
+use super::{
+    container::{stalled, waiting},
+    page::{Figure, ScrapePage},
+};
 use crate::{
-    host::kernel_stats::{Stall, network::Traffic},
+    host::kernel_stats::network::Traffic,
     usage::host::{DiskCounters, EVENTS, FileSystem, HostCounters, MEMORY, MEMORY_DETAILS},
 };
 
@@ -54,10 +57,6 @@ fn write_processors(page: &mut ScrapePage, host: &HostCounters) {
 }
 
 fn write_pressure(page: &mut ScrapePage, host: &HostCounters) {
-    let (waiting, stalled) = (
-        |stall: Option<Stall>| stall.map(|stall| stall.waiting.as_secs_f64()),
-        |stall: Option<Stall>| stall.map(|stall| stall.stalled.as_secs_f64()),
-    );
     // The host has no "stalled" time for the CPU, because something is always running.
     page.single("node_pressure_cpu_waiting_seconds_total", waiting(host.stalls.cpu));
     page.single("node_pressure_memory_waiting_seconds_total", waiting(host.stalls.memory));
@@ -67,8 +66,7 @@ fn write_pressure(page: &mut ScrapePage, host: &HostCounters) {
 }
 
 fn write_file_systems(page: &mut ScrapePage, all: &[FileSystem]) {
-    type Figure = fn(&FileSystem) -> u64;
-    let figures: [(&str, Figure); 5] = [
+    let figures: [Figure<FileSystem>; 5] = [
         ("node_filesystem_size_bytes", |one| one.bytes),
         ("node_filesystem_free_bytes", |one| one.free_bytes),
         ("node_filesystem_avail_bytes", |one| one.available_bytes),
@@ -83,14 +81,11 @@ fn write_file_systems(page: &mut ScrapePage, all: &[FileSystem]) {
             (MetricLabels::from(labels), one)
         })
         .collect();
-    for (name, figure) in figures {
-        page.family(name, labelled.iter().map(|(labels, one)| (labels, figure(one))));
-    }
+    page.figures(&labelled, &figures);
 }
 
 fn write_network(page: &mut ScrapePage, host: &HostCounters) {
-    type Figure = fn(&Traffic) -> u64;
-    let figures: [(&str, Figure); 8] = [
+    let figures: [Figure<Traffic>; 8] = [
         ("node_network_receive_bytes_total", |traffic| traffic.receive.bytes),
         ("node_network_receive_packets_total", |traffic| traffic.receive.packets),
         ("node_network_receive_errs_total", |traffic| traffic.receive.errors),
@@ -103,14 +98,11 @@ fn write_network(page: &mut ScrapePage, host: &HostCounters) {
     let own = host.interfaces.iter().filter(|one| !one.name.starts_with(OF_CONTAINERS));
     let labelled: Vec<_> =
         own.map(|one| (MetricLabels::from([("device", &one.name)]), &one.traffic)).collect();
-    for (name, figure) in figures {
-        page.family(name, labelled.iter().map(|(labels, traffic)| (labels, figure(traffic))));
-    }
+    page.figures(&labelled, &figures);
 }
 
 fn write_disks(page: &mut ScrapePage, host: &HostCounters) {
-    type Figure = fn(&DiskCounters) -> f64;
-    let figures: [(&str, Figure); 7] = [
+    let figures: [Figure<DiskCounters, f64>; 7] = [
         ("node_disk_reads_completed_total", |disk| disk.reads as f64),
         ("node_disk_read_bytes_total", |disk| disk.read_bytes as f64),
         ("node_disk_read_time_seconds_total", |disk| disk.read_time.as_secs_f64()),
@@ -122,9 +114,7 @@ fn write_disks(page: &mut ScrapePage, host: &HostCounters) {
     let disks = host.disks.iter();
     let labelled: Vec<_> =
         disks.map(|disk| (MetricLabels::from([("device", &disk.name)]), &disk.counters)).collect();
-    for (name, figure) in figures {
-        page.family(name, labelled.iter().map(|(labels, disk)| (labels, figure(disk))));
-    }
+    page.figures(&labelled, &figures);
 }
 
 /// The values reported by `uname`, which do not change while the agent runs.

@@ -6,6 +6,9 @@ use std::fmt::Display;
 
 use skein_common::metric::{MetricLabels, catalogue::AGENTS, exposition::ExpositionWriter};
 
+/// The name of a family, and how to read its value from an item.
+pub(super) type Figure<T, V = u64> = (&'static str, fn(&T) -> V);
+
 /// The exposition text, written one metric family at a time.
 #[derive(Debug, Default)]
 pub(super) struct ScrapePage(pub(super) ExpositionWriter);
@@ -30,6 +33,13 @@ impl ScrapePage {
         }
         for (labels, value) in samples {
             self.0.labelled(name, labels.iter(), value);
+        }
+    }
+
+    /// Writes one family for each figure, with a sample for each of the labelled items.
+    pub(super) fn figures<T, V: Display>(&mut self, items: &[(MetricLabels, &T)], figures: &[Figure<T, V>]) {
+        for (name, figure) in figures {
+            self.family(name, items.iter().map(|(labels, item)| (labels, figure(item))));
         }
     }
 
