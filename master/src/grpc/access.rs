@@ -185,8 +185,7 @@ impl AccessService for Api {
         self.cluster_key()?;
         let state = self.linearizable_state().await?;
         let request = request.into_inner();
-        let page = PageRequest::<String>::decode_optional(request.page_size, &request.page_token, "users")
-            .map_err(CallError::from)?;
+        let page = PageRequest::<String>::decode_optional(request.page_size, &request.page_token, "users")?;
         let rest = state.access().users.values().skip_while(|user| Some(&user.name) <= page.after.as_ref());
         let page = page.cut(rest, |user| user.name.clone(), |user| v1::User::from(user.as_ref()));
         Ok(Response::new(ListUsersResponse { users: page.items, next_page_token: page.next_token }))
@@ -226,8 +225,7 @@ impl AccessService for Api {
     async fn list_tokens(&self, request: Call<ListTokensRequest>) -> RpcResult<ListTokensResponse> {
         self.cluster_key()?;
         let ListTokensRequest { user, page_size, page_token } = request.into_inner();
-        let page = PageRequest::decode_optional(page_size, &page_token, &format!("tokens {user}"))
-            .map_err(CallError::from)?;
+        let page = PageRequest::decode_optional(page_size, &page_token, &format!("tokens {user}"))?;
         let (state, now) = (self.linearizable_state().await?, self.store.now());
         let shown = |token: &&Arc<Token>| {
             !token.has_expired(now) && (user.is_empty() || token.user() == Some(user.as_str()))

@@ -63,8 +63,7 @@ impl CertificateService for Api {
             .certificates
             .clone();
         let v1::ListCertificatesRequest { page_size, page_token } = request.into_inner();
-        let page =
-            PageRequest::<String>::parse(page_size, &page_token, "certificates").map_err(CallError::from)?;
+        let page = PageRequest::<String>::parse(page_size, &page_token, "certificates")?;
         let state = read::complete_state(&self.store, v1::Consistency::Linearizable.into()).await?;
         let (visible, security, now) =
             (read::visible(state.clone()), self.security.clone(), self.store.now());

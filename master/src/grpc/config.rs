@@ -73,8 +73,7 @@ impl ConfigService for Api {
 
     async fn list_configs(&self, request: Call<ListConfigsRequest>) -> RpcResult<ListConfigsResponse> {
         let request = request.into_inner();
-        let page =
-            PageRequest::decode(request.page_size, &request.page_token, "").map_err(CallError::from)?;
+        let page = PageRequest::decode(request.page_size, &request.page_token, "")?;
         let state = read::state(&self.store, request.consistency).await?;
         let rest = state.configs().skip_while(|one| page.after.is_some_and(|after| one.id.get() <= after));
         let page = page.cut(rest, |config| config.id.get(), |config| view(config));

@@ -28,8 +28,7 @@ use crate::{outbox::OutboxStream, status::CallError};
 impl EventService for Api {
     async fn list_events(&self, request: Call<ListEventsRequest>) -> RpcResult<ListEventsResponse> {
         let request = request.into_inner();
-        let page = PageRequest::decode(request.page_size, &request.page_token, &request.subject)
-            .map_err(CallError::from)?;
+        let page = PageRequest::decode(request.page_size, &request.page_token, &request.subject)?;
         let time = |field, wire: Option<_>| {
             wire.map(|at| timestamp_from_wire(field, at)).transpose().map_err(CallError::from)
         };

@@ -117,7 +117,7 @@ impl ImageService for Api {
 
     async fn list_images(&self, request: Call<ListImagesRequest>) -> RpcResult<ListImagesResponse> {
         let ListImagesRequest { stack, page_size, page_token } = request.into_inner();
-        let page = PageRequest::decode(page_size, &page_token, &stack).map_err(CallError::from)?;
+        let page = PageRequest::decode(page_size, &page_token, &stack)?;
         let state = self.linearizable_state().await?;
         let mut images: Vec<_> = state
             .images()

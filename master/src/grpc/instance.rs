@@ -42,8 +42,7 @@ impl InstanceService for Api {
     async fn list_instances(&self, request: Call<ListInstancesRequest>) -> RpcResult<ListInstancesResponse> {
         let request = request.into_inner();
         let filter = format!("{}\n{}", request.service, request.node);
-        let page =
-            PageRequest::decode(request.page_size, &request.page_token, &filter).map_err(CallError::from)?;
+        let page = PageRequest::decode(request.page_size, &request.page_token, &filter)?;
         let state = read::state(&self.store, request.consistency).await?;
         let topic = InstanceTopic::look(&state, &request.service, &request.node).map_err(CallError::from)?;
         let page = page.cut(

@@ -27,8 +27,7 @@ use crate::{blocking, current_call, grpc::response::page::cut_by_key, status::Ca
 impl NetworkService for Api {
     async fn list_networks(&self, request: Call<ListNetworksRequest>) -> RpcResult<ListNetworksResponse> {
         let request = request.into_inner();
-        let page = PageRequest::decode(request.page_size, &request.page_token, "networks")
-            .map_err(CallError::from)?;
+        let page = PageRequest::decode(request.page_size, &request.page_token, "networks")?;
         let state = self.linearizable_state().await?;
         let page = blocking::run(move || {
             let (owners, networks) = (state.owners(), state.networks());

@@ -68,8 +68,7 @@ impl ServiceService for Api {
     async fn list_services(&self, request: Call<ListServicesRequest>) -> RpcResult<ListServicesResponse> {
         let request = request.into_inner();
         let filter = format!("{}\n{}", request.runs_of, decode::labels(&request.labels));
-        let page =
-            PageRequest::decode(request.page_size, &request.page_token, &filter).map_err(CallError::from)?;
+        let page = PageRequest::decode(request.page_size, &request.page_token, &filter)?;
         let state = read::state(&self.store, request.consistency).await?;
         let owner = match request.runs_of.as_str() {
             "" => None,

@@ -28,8 +28,7 @@ use crate::{
 impl OwnerService for Api {
     async fn list_owners(&self, request: Call<ListOwnersRequest>) -> RpcResult<ListOwnersResponse> {
         let request = request.into_inner();
-        let page =
-            PageRequest::decode(request.page_size, &request.page_token, "owners").map_err(CallError::from)?;
+        let page = PageRequest::decode(request.page_size, &request.page_token, "owners")?;
         let state = self.linearizable_state().await?;
         let owners = blocking::run(move || state.owners()).await;
         let page = cut_by_key(
@@ -60,8 +59,7 @@ impl OwnerService for Api {
         request: Call<ListExemptionsRequest>,
     ) -> RpcResult<ListExemptionsResponse> {
         let request = request.into_inner();
-        let page = PageRequest::decode(request.page_size, &request.page_token, "exemptions")
-            .map_err(CallError::from)?;
+        let page = PageRequest::decode(request.page_size, &request.page_token, "exemptions")?;
         let state = self.linearizable_state().await?;
         let keyed = |Exemption { object, user, denial }| {
             (format!("{object} {denial}"), v1::Exemption { object, user, denial: denial.to_string() })

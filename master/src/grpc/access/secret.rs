@@ -125,8 +125,7 @@ impl SecretService for Api {
         self.cluster_key()?;
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         let request = request.into_inner();
-        let page = PageRequest::<String>::decode_optional(request.page_size, &request.page_token, "secrets")
-            .map_err(CallError::from)?;
+        let page = PageRequest::<String>::decode_optional(request.page_size, &request.page_token, "secrets")?;
         let rest =
             state.access().secrets.values().skip_while(|secret| Some(&secret.name) <= page.after.as_ref());
         let page = page.cut(rest, |secret| secret.name.clone(), |secret| view(&state, secret));

@@ -15,6 +15,8 @@ use skein_common::{Timestamp, Violations, access::Digest};
 use skein_master_consensus::raft::fnv1a;
 use std::collections::BTreeMap;
 
+use crate::status::CallError;
+
 const VERSION: u8 = 1;
 /// Default and maximum page size.
 pub const DEFAULT_SIZE: usize = 100;
@@ -78,7 +80,7 @@ pub struct Page<T> {
 
 impl PageRequest {
     /// Parses `page_size` and `page_token`. `filter` is the serialized form of all of the list's filters.
-    pub fn decode(size: u32, token: &str, filter: &str) -> Result<Self, Violations> {
+    pub fn decode(size: u32, token: &str, filter: &str) -> Result<Self, CallError> {
         Self::parse(size, token, filter)
     }
 }
@@ -86,12 +88,12 @@ impl PageRequest {
 impl<K: PageKey> PageRequest<K> {
     /// For lists that were released without pages. Their clients may ignore `next_page_token`, so a request without
     /// a size receives everything.
-    pub fn decode_optional(size: u32, token: &str, filter: &str) -> Result<Self, Violations> {
+    pub fn decode_optional(size: u32, token: &str, filter: &str) -> Result<Self, CallError> {
         let page = Self::parse(size, token, filter)?;
         Ok(if size == 0 { Self { size: usize::MAX, max_bytes: usize::MAX, ..page } } else { page })
     }
 
-    pub(crate) fn parse(size: u32, token: &str, filter: &str) -> Result<Self, Violations> {
+    pub(crate) fn parse(size: u32, token: &str, filter: &str) -> Result<Self, CallError> {
         let size = match usize::try_from(size).unwrap_or(MAX_SIZE) {
             0 => DEFAULT_SIZE,
             asked => asked.min(MAX_SIZE),
@@ -141,8 +143,8 @@ impl<K: PageKey> PageRequest<K> {
     }
 }
 
-fn refused(reason: &str) -> Violations {
-    Violations::of("page_token", format!("{reason}; start over without a token"))
+fn refused(reason: &str) -> CallError {
+    Violations::of("page_token", format!("{reason}; start over without a token")).into()
 }
 
 fn decode_token<K: PageKey>(token: &str) -> Option<(K, u32)> {
