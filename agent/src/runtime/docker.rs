@@ -198,9 +198,7 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn version(&self) -> Result<String, RuntimeError> {
-        let limit = self.connection.limits.read;
-        let answer = self.connection.call(limit, |docker| async move { docker.version().await }).await;
-        let version = answer.map_err(|error| error.on_read("version"))?;
+        let version = self.connection.read("version", |docker| async move { docker.version().await }).await?;
         Ok(format!("docker {}", version.version.as_deref().unwrap_or("of an unknown version")))
     }
 

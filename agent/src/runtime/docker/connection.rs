@@ -39,6 +39,7 @@ use tokio::{
 };
 
 use super::call_error::{CallError, message};
+use crate::runtime::RuntimeError;
 
 /// The API version of Docker 20.10.
 const OLDEST_API: (usize, usize) = (1, 41);
@@ -140,6 +141,22 @@ impl EngineConnection {
             }
             answer => answer,
         }
+    }
+
+    /// Makes a call that reads `what`.
+    pub async fn read<T, F>(&self, what: &str, request: impl FnOnce(Docker) -> F) -> Result<T, RuntimeError>
+    where
+        F: Future<Output = Result<T, BollardError>>,
+    {
+        self.call(self.limits.read, request).await.map_err(|error| error.on_read(what))
+    }
+
+    /// Makes a call that changes `what`.
+    pub async fn change<T, F>(&self, what: &str, request: impl FnOnce(Docker) -> F) -> Result<T, RuntimeError>
+    where
+        F: Future<Output = Result<T, BollardError>>,
+    {
+        self.call(self.limits.change, request).await.map_err(|error| error.on_change(what))
     }
 
     /// Reads a resource into a type that has only the fields that the agent needs. bollard's types require fields that

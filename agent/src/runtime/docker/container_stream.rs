@@ -70,10 +70,7 @@ pub(super) async fn processes(
     connection: &EngineConnection,
     id: &str,
 ) -> Result<ContainerStream, RuntimeError> {
-    let table = connection
-        .call(connection.limits.read, |docker| async move { docker.top_processes(id, None).await })
-        .await;
-    let table = table.map_err(|error| error.on_read(id))?;
+    let table = connection.read(id, |docker| async move { docker.top_processes(id, None).await }).await?;
     let rows = table.titles.into_iter().chain(table.processes.into_iter().flatten());
     Ok(of_text(&rows.map(|row| row.join("\t") + "\n").collect::<String>()))
 }
@@ -151,9 +148,7 @@ pub(super) async fn to_path(
 }
 
 async fn client(connection: &EngineConnection, id: &str) -> Result<Docker, RuntimeError> {
-    let limit = connection.limits.read;
-    let client = connection.call(limit, |docker| async { Ok(docker) }).await;
-    client.map_err(|error| error.on_read(id))
+    connection.read(id, |docker| async { Ok(docker) }).await
 }
 
 /// Resolves symlinks. Returns the resolved path, and the directory to extract the archive into.

@@ -65,9 +65,8 @@ impl DockerRuntime {
         config: &ContainerConfig,
         creator: &ContainerIdentity,
     ) -> Result<(ContainerCreateBody, Vec<String>), RuntimeError> {
-        let limit = self.connection.limits.read;
-        let version = self.connection.call(limit, |docker| async move { Ok(docker.client_version()) }).await;
-        let version = version.map_err(|error| error.on_read("version"))?;
+        let version =
+            self.connection.read("version", |docker| async move { Ok(docker.client_version()) }).await?;
         if let Some(reason) = requirements::unmet(&config.container, &version) {
             return Err(RuntimeError::Rejected(reason));
         }

@@ -48,10 +48,10 @@ pub(super) async fn create(
     container: &str,
     command: &ExecCommand,
 ) -> Result<String, RuntimeError> {
-    let (limit, config) = (connection.limits.change, config(command));
+    let config = config(command);
     let made =
-        connection.call(limit, |docker| async move { docker.create_exec(container, config).await }).await;
-    made.map(|made| made.id).map_err(|error| error.on_change(container))
+        connection.change(container, |docker| async move { docker.create_exec(container, config).await });
+    Ok(made.await?.id)
 }
 
 pub(super) async fn start(
@@ -287,10 +287,7 @@ impl ExecState {
 }
 
 async fn inspect(connection: &EngineConnection, exec: &str) -> Result<ExecState, RuntimeError> {
-    let answer = connection
-        .call(connection.limits.read, |docker| async move { docker.inspect_exec(exec).await })
-        .await;
-    let seen = answer.map_err(|error| error.on_read(exec))?;
+    let seen = connection.read(exec, |docker| async move { docker.inspect_exec(exec).await }).await?;
     Ok(ExecState {
         running: seen.running.unwrap_or(false),
         code: seen.exit_code.and_then(|code| i32::try_from(code).ok()),

@@ -212,8 +212,8 @@ async fn past_events(
             filter("event", action),
         ])),
     };
-    let answer = connection
-        .call(connection.limits.read, |docker| async move {
+    connection
+        .read(id, |docker| async move {
             let mut events = Vec::new();
             let mut past = docker.events(Some(options)).boxed();
             while let Ok(Some(event)) = time::timeout(PAST_WITHIN, past.next()).await {
@@ -221,8 +221,7 @@ async fn past_events(
             }
             Ok(events)
         })
-        .await;
-    answer.map_err(|error| error.on_read(id))
+        .await
 }
 
 fn time_of(event: &EventMessage) -> Option<Timestamp> {

@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use bollard::{models::ContainerInspectResponse, query_parameters::ListContainersOptions};
+use bollard::{
+    models::{ContainerInspectResponse, ContainerSummary},
+    query_parameters::ListContainersOptions,
+};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use skein_common::{InstanceId, service::DEFAULT_STOP_GRACE};
 
@@ -22,18 +25,18 @@ use crate::runtime::{ContainerHealth, ContainerStatus, ContainerView, Owner, Run
 const INSPECTS_AT_ONCE: usize = 8;
 
 impl DockerRuntime {
+    pub(super) async fn list_matching(
+        &self,
+        filter: &str,
+        values: Vec<String>,
+    ) -> Result<Vec<ContainerSummary>, RuntimeError> {
+        let filters = Some(HashMap::from([(filter.to_owned(), values)]));
+        let options = Some(ListContainersOptions { all: true, filters, ..ListContainersOptions::default() });
+        self.connection.read("list", |docker| async move { docker.list_containers(options).await }).await
+    }
+
     pub(super) async fn list_owners(&self) -> Result<Vec<Owner>, RuntimeError> {
-        let options = ListContainersOptions {
-            all: true,
-            filters: Some(HashMap::from([("label".to_owned(), vec![labels::OWNED.to_owned()])])),
-            ..ListContainersOptions::default()
-        };
-        let limit = self.connection.limits.read;
-        let answer = self
-            .connection
-            .call(limit, |docker| async move { docker.list_containers(Some(options)).await })
-            .await;
-        let found = answer.map_err(|error| error.on_read("list"))?;
+        let found = self.list_matching("label", vec![labels::OWNED.to_owned()]).await?;
         let owners = found.into_iter().filter_map(|container| labels::owner(&container.labels?));
         let each_once: BTreeMap<_, _> = owners.map(|owner| ((owner.cluster, owner.node), owner)).collect();
         Ok(each_once.into_values().collect())
@@ -45,17 +48,7 @@ impl DockerRuntime {
         owner: Owner,
         only: Option<InstanceId>,
     ) -> Result<Vec<ContainerView>, RuntimeError> {
-        let options = ListContainersOptions {
-            all: true,
-            filters: Some(HashMap::from([("label".to_owned(), labels::filter(owner, only))])),
-            ..ListContainersOptions::default()
-        };
-        let limit = self.connection.limits.read;
-        let answer = self
-            .connection
-            .call(limit, |docker| async move { docker.list_containers(Some(options)).await })
-            .await;
-        let found = answer.map_err(|error| error.on_read("list"))?;
+        let found = self.list_matching("label", labels::filter(owner, only)).await?;
         if only.is_none() {
             self.ends.keep(found.iter().filter_map(|container| container.id.as_deref()));
             self.reached_at.send_replace(address_of(&self.address).await);

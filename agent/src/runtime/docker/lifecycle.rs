@@ -60,11 +60,7 @@ impl DockerRuntime {
         }
         let options = KillContainerOptions { signal: signal.to_string() };
         let kill = |docker: bollard::Docker| async move { docker.kill_container(id, Some(options)).await };
-        self.connection
-            .call(self.connection.limits.change, kill)
-            .await
-            .map(|()| true)
-            .map_err(|error| error.on_change(id))
+        self.connection.change(id, kill).await.map(|()| true)
     }
 
     pub(super) async fn update_container(
@@ -72,7 +68,7 @@ impl DockerRuntime {
         id: &str,
         assignment: &Assignment,
     ) -> Result<(), RuntimeError> {
-        let (limit, mut update) = (self.connection.limits.change, body::update(assignment));
+        let mut update = body::update(assignment);
         let profile = self.profile().await?;
         // An update rewrites the device rules without those that NVIDIA's hook added. The next container gets the size.
         if profile.has_nvidia_toolkit && body::devices::nvidia_request(&assignment.devices).is_some() {
@@ -94,9 +90,7 @@ impl DockerRuntime {
             };
             update = raise;
         }
-        let call =
-            self.connection.call(limit, |docker| async move { docker.update_container(id, update).await });
-        call.await.map_err(|error| error.on_change(id))
+        self.connection.change(id, |docker| async move { docker.update_container(id, update).await }).await
     }
 
     pub(super) async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {

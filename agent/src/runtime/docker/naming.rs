@@ -3,7 +3,7 @@
 //! Invariant: nothing identifies a container by that name. Only a stopped container of the same owner and stack has to
 //! give it up.
 
-use bollard::query_parameters::{ListContainersOptions, RenameContainerOptions};
+use bollard::query_parameters::RenameContainerOptions;
 
 use super::DockerRuntime;
 use crate::runtime::{Owner, RuntimeError, container_name};
@@ -33,14 +33,7 @@ impl DockerRuntime {
 
     /// An inspection would also accept a name such as `db` as the start of an id.
     async fn holder_of(&self, name: &str) -> Result<Option<String>, RuntimeError> {
-        let filters = Some([("name".to_owned(), vec![name.to_owned()])].into());
-        let options = ListContainersOptions { all: true, filters, ..ListContainersOptions::default() };
-        let list = |docker: bollard::Docker| async move { docker.list_containers(Some(options)).await };
-        let similar = self
-            .connection
-            .call(self.connection.limits.read, list)
-            .await
-            .map_err(|error| error.on_read("list"))?;
+        let similar = self.list_matching("name", vec![name.to_owned()]).await?;
         let holder = similar
             .into_iter()
             .find(|one| one.names.iter().flatten().any(|own| own.strip_prefix('/') == Some(name)));
@@ -51,6 +44,6 @@ impl DockerRuntime {
         let rename = |docker: bollard::Docker| async move {
             docker.rename_container(id, RenameContainerOptions { name }).await
         };
-        self.connection.call(self.connection.limits.change, rename).await.map_err(|error| error.on_change(id))
+        self.connection.change(id, rename).await
     }
 }

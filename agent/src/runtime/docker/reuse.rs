@@ -131,7 +131,7 @@ impl DockerRuntime {
                 NetworkConnectRequest { container: id.to_owned(), endpoint_config: Some(wanted.clone()) };
             docker.connect_network(network, request).await
         };
-        self.connection.call(self.connection.limits.change, update).await.map_err(|error| error.on_change(id))
+        self.connection.change(id, update).await
     }
 
     /// A container that was killed at its limit may not run for long enough to be resized.
@@ -150,7 +150,7 @@ impl DockerRuntime {
             ..Default::default()
         };
         let update = |docker: Docker| async move { docker.update_container(id, body).await };
-        self.connection.call(self.connection.limits.change, update).await.map_err(|error| error.on_change(id))
+        self.connection.change(id, update).await
     }
 }
 

@@ -52,9 +52,10 @@ pub(crate) async fn prepare(
         cmd: Some(words.to_vec()),
         ..ExecConfig::default()
     };
-    let limit = connection.limits.change;
-    let answer = connection.call(limit, |docker| async move { docker.create_exec(id, config).await }).await;
-    answer.map(|made| made.id).map_err(|error| error.on_change(id))
+    connection
+        .change(id, |docker| async move { docker.create_exec(id, config).await })
+        .await
+        .map(|made| made.id)
 }
 
 pub(crate) async fn run(connection: &EngineConnection, exec: &str) -> Result<ExecCompletion, RuntimeError> {

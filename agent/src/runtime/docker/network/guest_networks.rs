@@ -56,8 +56,7 @@ async fn reconcile(
     wanted: &[GuestNetwork],
 ) -> Result<bool, Box<dyn Error + Send + Sync>> {
     let listed =
-        connection.call(connection.limits.read, |docker| async move { docker.list_networks(None).await });
-    let listed = listed.await.map_err(|error| error.on_read("networks"))?;
+        connection.read("networks", |docker| async move { docker.list_networks(None).await }).await?;
     let (mut offers, mut is_idle) = (BTreeMap::new(), wanted.is_empty());
     for found in &listed {
         let is_ours = found.driver.as_deref() == Some(DRIVER)

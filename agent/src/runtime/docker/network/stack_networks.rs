@@ -50,8 +50,8 @@ impl StackNetworks {
         requested.insert(name.clone(), Instant::now());
         let options = ListNetworksOptions { filters: Some(filter("name", DRIVER)) };
         let listed = connection
-            .call(connection.limits.read, |docker| async move { docker.list_networks(Some(options)).await });
-        let listed = listed.await.map_err(|error| error.on_read("networks"))?;
+            .read("networks", |docker| async move { docker.list_networks(Some(options)).await })
+            .await?;
         let is_ours = |network: &Network| network.driver.as_deref() == Some(DRIVER);
         match listed.iter().find(|network| network.name.as_ref() == Some(&name)) {
             Some(network) if is_ours(network) => return Ok(()),
@@ -80,9 +80,11 @@ pub(super) async fn create(
     name: &str,
     label: Option<&str>,
 ) -> Result<String, RuntimeError> {
-    let engine =
-        connection.call(connection.limits.read, |docker| async move { docker.version().await }).await;
-    let version = engine.map_err(|error| error.on_read("version"))?.version.unwrap_or_default();
+    let version = connection
+        .read("version", |docker| async move { docker.version().await })
+        .await?
+        .version
+        .unwrap_or_default();
     if BROKEN_DOCKER_VERSIONS.contains(&version.as_str()) {
         return Err(RuntimeError::Rejected(format!(
             "Docker {version} crashes with network plugins; upgrade Docker"
@@ -95,9 +97,10 @@ pub(super) async fn create(
         ipam: Some(Ipam { driver: Some("null".to_owned()), ..Ipam::default() }),
         ..NetworkCreateRequest::default()
     };
-    let created = connection
-        .call(connection.limits.change, |docker| async move { docker.create_network(request).await });
-    created.await.map(|network| network.id).map_err(|error| error.on_change(name))
+    connection
+        .change(name, |docker| async move { docker.create_network(request).await })
+        .await
+        .map(|network| network.id)
 }
 
 /// Docker itself protects only the networks of running containers.
