@@ -455,10 +455,7 @@ pub async fn announce(store: Store, me: MemberNode, is_listed: bool, stop: Cance
             sleep(pause).await;
         }
     };
-    tokio::select! {
-        () = told => {}
-        () = stop.cancelled() => {}
-    }
+    stop.run_until_cancelled(told).await;
 }
 
 #[derive(Debug)]

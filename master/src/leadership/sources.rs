@@ -49,10 +49,7 @@ pub(super) async fn run(
     period: Duration,
     stop: CancellationToken,
 ) {
-    tokio::select! {
-        () = poll_sources(store, autoscaling, agents, period) => {}
-        () = stop.cancelled() => {}
-    }
+    stop.run_until_cancelled(poll_sources(store, autoscaling, agents, period)).await;
 }
 
 async fn poll_sources(

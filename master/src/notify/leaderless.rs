@@ -38,10 +38,7 @@ type Unresolved = Option<(Timestamp, Vec<String>)>;
 
 /// Runs until `stop`.
 pub async fn run(store: Store, notifier: Notifier, stop: CancellationToken) {
-    tokio::select! {
-        () = watch(store, notifier) => {}
-        () = stop.cancelled() => {}
-    }
+    stop.run_until_cancelled(watch(store, notifier)).await;
 }
 
 async fn watch(store: Store, notifier: Notifier) {

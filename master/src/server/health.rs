@@ -18,10 +18,7 @@ pub async fn report(
     leadership: watch::Receiver<Leadership>,
     stop: CancellationToken,
 ) {
-    tokio::select! {
-        () = follow(&health, services, leadership, LEADER_TIMEOUT) => {}
-        () = stop.cancelled() => {}
-    }
+    stop.run_until_cancelled(follow(&health, services, leadership, LEADER_TIMEOUT)).await;
 }
 
 async fn follow(

@@ -77,10 +77,7 @@ impl Batcher {
 
     /// Runs until `stop`, when consensus is about to shut down.
     pub async fn run(mut self, stop: CancellationToken) {
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = self.serve() => {}
-        }
+        stop.run_until_cancelled(self.serve()).await;
     }
 
     async fn serve(&mut self) {

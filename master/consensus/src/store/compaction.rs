@@ -48,10 +48,7 @@ impl CompactionSizes {
 impl LogCompactor {
     /// Runs until `stop`, or until consensus has shut down.
     pub async fn run(self, stop: CancellationToken) {
-        tokio::select! {
-            () = self.watch() => {}
-            () = stop.cancelled() => {}
-        }
+        stop.run_until_cancelled(self.watch()).await;
     }
 
     async fn watch(&self) {

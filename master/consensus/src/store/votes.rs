@@ -32,10 +32,7 @@ impl Store {
                 }
             }
         };
-        tokio::select! {
-            () = self.0.stop.cancelled() => {}
-            () = looking => {}
-        }
+        self.0.stop.run_until_cancelled(looking).await;
     }
 }
 
