@@ -37,10 +37,7 @@ use skein_common::{
 };
 use skein_proto::routing::RoutingDecoder;
 use tokio::sync::watch;
-use tokio_util::{
-    sync::{CancellationToken, DropGuard},
-    task::TaskTracker,
-};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
 pub use self::errors::{AgentFailure, StartAgentError};
@@ -127,6 +124,34 @@ pub struct AgentHandle {
     machine: Option<Arc<Machine>>,
 }
 
+/// Spawns the tasks of an agent's components in the agent's span.
+struct Tasks {
+    tracker: TaskTracker,
+    stop: CancellationToken,
+    span: tracing::Span,
+}
+
+impl Tasks {
+    fn spawn(&self, task: impl Future<Output: Send> + Send + 'static) {
+        self.tracker.spawn(task.map(drop).instrument(self.span.clone()).boxed());
+    }
+
+    /// For a task that does not watch the cancellation token itself.
+    fn spawn_until_stopped(&self, task: impl Future<Output: Send> + Send + 'static) {
+        self.spawn(self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    /// For a task that the agent cannot work without. If the task exits or panics, the whole agent stops so that it
+    /// can be restarted. Otherwise a partly failed agent would appear healthy.
+    fn spawn_critical(&self, task: BoxFuture<'static, ()>) {
+        let ends_all = self.stop.clone().drop_guard();
+        self.spawn(async move {
+            task.await;
+            drop(ends_all);
+        });
+    }
+}
+
 /// Starts agents.
 #[derive(Debug)]
 pub struct Agent;
@@ -192,7 +217,7 @@ fn spawn_engine_monitor(
     runtime: Arc<dyn ContainerRuntime>,
     worker: &WorkerHandle,
     checks: NodeChecks,
-    (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
+    tasks: &Tasks,
 ) -> watch::Receiver<bool> {
     let ((answers, engine), running) = (watch::channel(true), worker.running());
     let running = move || -> engine_health::LastRunning {
@@ -206,14 +231,13 @@ fn spawn_engine_monitor(
     let report = move |is_missing| own.set_engine_missing(is_missing);
     let first =
         engine_health::monitor_first_response(Arc::clone(&runtime), worker.cluster().is_none(), report);
-    tracker.spawn(stop.clone().run_until_cancelled_owned(first).boxed());
+    tasks.tracker.spawn(tasks.stop.clone().run_until_cancelled_owned(first).boxed());
     let own = checks.clone();
     let report = move |is_hung| own.set_starts_hang(is_hung);
     let starts = engine_health::monitor_starts(Arc::clone(&runtime), worker.verdict.clone(), report);
-    tracker.spawn(stop.clone().run_until_cancelled_owned(starts).boxed());
+    tasks.tracker.spawn(tasks.stop.clone().run_until_cancelled_owned(starts).boxed());
     let report = move |serves| checks.set_serving_without_engine(serves);
-    let following = engine_health::monitor_engine(runtime, answers, running, report);
-    tracker.spawn(stop.clone().run_until_cancelled_owned(following).instrument(span.clone()).boxed());
+    tasks.spawn_until_stopped(engine_health::monitor_engine(runtime, answers, running, report));
     engine
 }
 
@@ -222,18 +246,17 @@ fn spawn_network(
     runtime: &Arc<dyn ContainerRuntime>,
     worker: &WorkerHandle,
     connection: &watch::Sender<LeaderSessionStatus>,
-    (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
+    tasks: &Tasks,
 ) -> NetworkHandle {
     let (runtime, node) = (Arc::clone(runtime), controller.node);
     let ((task, network), connection) = (NetworkTask::new(controller), connection.subscribe());
     runtime.route_with(network.clone());
     let data_path = network.clone();
     let guests = async move { runtime.admit_guests(data_path, node).await };
-    tracker.spawn(stop.clone().run_until_cancelled_owned(guests).instrument(span.clone()).boxed());
+    tasks.spawn_until_stopped(guests);
     let task =
-        task.run(worker.host_ports.clone(), move || connection.borrow().leader.is_some(), stop.clone());
-    tracker
-        .spawn(run_critical_task(task.boxed(), stop.clone().drop_guard()).instrument(span.clone()).boxed());
+        task.run(worker.host_ports.clone(), move || connection.borrow().leader.is_some(), tasks.stop.clone());
+    tasks.spawn_critical(task.boxed());
     network
 }
 
@@ -242,7 +265,7 @@ fn spawn_checks(
     node: NodeId,
     runtime: &Arc<dyn ContainerRuntime>,
     network: Option<NetworkHandle>,
-    (tracker, stop): (&TaskTracker, &CancellationToken),
+    Tasks { tracker, stop, .. }: &Tasks,
 ) -> NodeChecks {
     let checks = NodeChecks::new(network.clone());
     // Only root can read the engine's volumes and freeze its containers.
@@ -280,7 +303,7 @@ impl LocalNetworking<'_> {
         node: NodeId,
         runtime: &Arc<dyn ContainerRuntime>,
         sockets: &SocketStore,
-        (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
+        tasks: &Tasks,
     ) -> Option<ServiceNames> {
         let Self { config, worker, view, checks } = self;
         let names = config.names.and(config.proxy).and_then(|_| ServiceNames::open(node));
@@ -294,8 +317,7 @@ impl LocalNetworking<'_> {
             let (network, containers) = (view.clone(), worker.addresses());
             let filter =
                 PortFilter { config, network, containers, names: names.clone(), checks: checks.clone() };
-            tracker
-                .spawn(stop.clone().run_until_cancelled_owned(filter.run()).instrument(span.clone()).boxed());
+            tasks.spawn_until_stopped(filter.run());
         }
         let (config, ServiceNames { zone, loopback }) = config.names.zip(names.clone())?;
         runtime.resolve_with(ContainerResolver::Expected);
@@ -307,7 +329,7 @@ impl LocalNetworking<'_> {
             runtime: Arc::clone(runtime),
             sockets: sockets.clone(),
         };
-        tracker.spawn(server.run(stop.clone()).instrument(span.clone()).boxed());
+        tasks.spawn(server.run(tasks.stop.clone()));
         names
     }
 }
@@ -332,7 +354,7 @@ fn spawn_components(
     let (node, incarnation, runtime) = (identity.node, identity.incarnation, Arc::clone(&fence.runtime));
     let span = tracing::info_span!("agent", node = config.name);
     span.in_scope(|| tracing::info!(%node, incarnation, cluster = ?identity.cluster, "agent started"));
-    let tasks = (&tracker, &stop, &span);
+    let tasks = &Tasks { tracker: tracker.clone(), stop: stop.clone(), span: span.clone() };
     let (connection, connected) = watch::channel(LeaderSessionStatus::default());
     let (warn, warnings) = watch::channel(PortWarnings::new());
     let secrets = config.data_dir.as_ref().map(|_| SecretsDirectory::new(&config.secrets_dir, node));
@@ -350,15 +372,13 @@ fn spawn_components(
     let (worker, handle) = span.in_scope(|| Worker::new(Arc::clone(&runtime), identity, checkpoint, around));
     if let (Some(folder), Some(limit)) = (config.data_dir.clone(), config.image_disk_limit) {
         let cleaner = ImageCleaner::new(Arc::clone(&runtime), pulled, folder, limit, handle.running());
-        tracker.spawn(cleaner.run(stop.clone()).instrument(span.clone()).boxed());
+        tasks.spawn(cleaner.run(stop.clone()));
     }
     let network = network.map(|network| spawn_network(network, &runtime, &handle, &connection, tasks));
-    let resizer = resizer::run(Arc::clone(&runtime), handle.running(), stop.clone());
-    tracker.spawn(resizer.instrument(span.clone()).boxed());
+    tasks.spawn(resizer::run(Arc::clone(&runtime), handle.running(), stop.clone()));
     let usage = spawn_sampler(&config, &runtime, &handle, settings, tasks);
-    let (logs, exec, volume_tasks) =
-        create_request_servers(&config, &runtime, &handle, archive, node, (&tracker, &stop));
-    let checks = spawn_checks(&config, node, &runtime, network.clone(), (&tracker, &stop));
+    let (logs, exec, volume_tasks) = create_request_servers(&config, &runtime, &handle, archive, node, tasks);
+    let checks = spawn_checks(&config, node, &runtime, network.clone(), tasks);
     let view = network.as_ref().map_or_else(|| watch::channel(Arc::default()).1, NetworkHandle::view);
     let local = LocalNetworking { config: &config, worker: &handle, view: &view, checks: &checks };
     let names = local.spawn(node, &runtime, &sockets, tasks);
@@ -366,7 +386,7 @@ fn spawn_components(
         let (balancer, balancer_handle) = Balancer::new(proxy, stop.clone());
         let balancer = balancer.with_node(node).with_held_instances(handle.holdings()).with_warnings(warn);
         let balancer = configure_balancer(balancer.with_network(view), &config, log, names, memory, files);
-        tracker.spawn(balancer.with_sockets(sockets.clone()).run().instrument(span.clone()));
+        tasks.spawn(balancer.with_sockets(sockets.clone()).run());
         balancer_handle
     });
     let mut parts = SessionComponents {
@@ -394,9 +414,8 @@ fn spawn_components(
     let session = SessionConfig { masters, node, incarnation, description: description(config) };
     let session = Session::new(session, runtime, parts, credentials, connection);
     let refusal = session.refusal();
-    for task in [worker.run(stop.clone()).boxed(), session.run(stop.clone()).boxed()] {
-        tracker.spawn(run_critical_task(task, stop.clone().drop_guard()).instrument(span.clone()).boxed());
-    }
+    tasks.spawn_critical(worker.run(stop.clone()).boxed());
+    tasks.spawn_critical(session.run(stop.clone()).boxed());
     tracker.close();
     AgentHandle { fence, stop, tracker, worker: handle, connection: connected, refusal, machine }
 }
@@ -405,16 +424,14 @@ fn spawn_mirror_relay(
     config: &AgentConfig,
     node: NodeId,
     connection: &watch::Sender<LeaderSessionStatus>,
-    (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
+    tasks: &Tasks,
 ) -> watch::Sender<AssignedMirrors> {
     let (sender, assigned) = watch::channel(AssignedMirrors::new());
     // Only the machine's own agent may take the helper's socket.
     if config.machine.is_some() {
         let relay =
             MirrorRelay { node, leader: connection.subscribe(), channel: tokio::sync::Mutex::default() };
-        tracker.spawn(
-            stop.clone().run_until_cancelled_owned(relay.run(assigned)).instrument(span.clone()).boxed(),
-        );
+        tasks.spawn_until_stopped(relay.run(assigned));
     }
     sender
 }
@@ -422,11 +439,10 @@ fn spawn_mirror_relay(
 fn spawn_log_archive(
     config: &AgentConfig,
     settings: watch::Receiver<Arc<SamplingSettings>>,
-    (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
+    tasks: &Tasks,
 ) -> Arc<LogArchive> {
-    let archive = LogArchive::open(config.data_dir.as_deref(), &config.name, stop.clone());
-    let maintenance = Arc::clone(&archive).maintain(settings, config.image_disk_limit);
-    tracker.spawn(stop.clone().run_until_cancelled_owned(maintenance).instrument(span.clone()).boxed());
+    let archive = LogArchive::open(config.data_dir.as_deref(), &config.name, tasks.stop.clone());
+    tasks.spawn_until_stopped(Arc::clone(&archive).maintain(settings, config.image_disk_limit));
     archive
 }
 
@@ -435,37 +451,25 @@ fn spawn_sampler(
     runtime: &Arc<dyn ContainerRuntime>,
     worker: &WorkerHandle,
     settings: watch::Receiver<Arc<SamplingSettings>>,
-    (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
+    tasks: &Tasks,
 ) -> watch::Receiver<UsageReport> {
     let Some(data_dir) = &config.data_dir else { return watch::channel(UsageReport::default()).1 };
     let host = HostSampler::new(data_dir.clone());
     let (sampler, usage) = UsageSampler::new(Arc::clone(runtime), worker.running(), settings, host);
-    tracker.spawn(sampler.run(stop.clone()).instrument(span.clone()).boxed());
-    let routes = crate::worker::route_check::run(Arc::clone(runtime), worker.clone(), stop.clone());
-    tracker.spawn(routes.instrument(span.clone()).boxed());
-    let projects = crate::worker::project_watch::run(Arc::clone(runtime), worker.clone(), stop.clone());
-    tracker.spawn(projects.instrument(span.clone()).boxed());
+    tasks.spawn(sampler.run(tasks.stop.clone()));
+    tasks.spawn(crate::worker::route_check::run(Arc::clone(runtime), worker.clone(), tasks.stop.clone()));
+    tasks.spawn(crate::worker::project_watch::run(Arc::clone(runtime), worker.clone(), tasks.stop.clone()));
     let guard = MemoryGuard::new(Arc::clone(runtime), worker.clone());
-    tracker.spawn(guard.run(usage.clone(), stop.clone()).instrument(span.clone()).boxed());
+    tasks.spawn(guard.run(usage.clone(), tasks.stop.clone()));
     usage
 }
 
-fn spawn_metrics(
-    config: &AgentConfig,
-    parts: &SessionComponents,
-    (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
-) {
+fn spawn_metrics(config: &AgentConfig, parts: &SessionComponents, tasks: &Tasks) {
     let meter = parts.balancer.as_ref().map(|balancer| Arc::clone(balancer.meter()));
     let sources =
         metrics::AgentMetricSources { node: config.name.clone(), usage: parts.usage.clone(), meter };
-    let serving = metrics::serve(
-        config.metrics,
-        config.address.clone(),
-        parts.monitoring.subscribe(),
-        sources,
-        stop.clone(),
-    );
-    tracker.spawn(serving.instrument(span.clone()).boxed());
+    let (address, settings) = (config.address.clone(), parts.monitoring.subscribe());
+    tasks.spawn(metrics::serve(config.metrics, address, settings, sources, tasks.stop.clone()));
 }
 
 fn spawn_machine(
@@ -473,7 +477,7 @@ fn spawn_machine(
     node: NodeId,
     parts: &SessionComponents,
     sockets: SocketStore,
-    (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
+    tasks: &Tasks,
 ) -> Option<Arc<Machine>> {
     let (config, saved) = machine?;
     let parts = MachineParts {
@@ -485,8 +489,8 @@ fn spawn_machine(
         engine: parts.engine.clone(),
     };
     let machine = Machine::new(config, &saved, parts);
-    let task = Arc::clone(&machine).run(saved, sockets, stop.clone()).boxed();
-    tracker.spawn(run_critical_task(task, stop.clone().drop_guard()).instrument(span.clone()).boxed());
+    let task = Arc::clone(&machine).run(saved, sockets, tasks.stop.clone()).boxed();
+    tasks.spawn_critical(task);
     Some(machine)
 }
 
@@ -497,7 +501,7 @@ fn create_request_servers(
     worker: &WorkerHandle,
     archive: Arc<LogArchive>,
     id: NodeId,
-    (tracker, stop): (&TaskTracker, &CancellationToken),
+    Tasks { tracker, stop, .. }: &Tasks,
 ) -> (LogPusher, ExecServer, VolumeTaskServer) {
     let (name, program) = (config.name.clone(), config.volumes_program.clone());
     let settings = NodeSettings { id, name, program, data_dir: config.data_dir.clone() };
@@ -507,13 +511,6 @@ fn create_request_servers(
     let exec = ExecServer::new(Arc::clone(runtime), worker.clone(), tracker(), stop());
     let volumes = VolumeTaskServer::new(Arc::clone(runtime), worker.clone(), settings, tracker(), stop());
     (logs, exec, volumes)
-}
-
-/// Runs a task that the agent cannot work without. If the task exits or panics, the whole agent stops so that it can be
-/// restarted. Otherwise a partly failed agent would appear healthy.
-async fn run_critical_task(task: BoxFuture<'static, ()>, ends_all: DropGuard) {
-    task.await;
-    drop(ends_all);
 }
 
 /// Enables the balancer's optional features.
