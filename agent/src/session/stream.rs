@@ -149,13 +149,7 @@ pub(crate) struct SessionComponents {
 
 impl SessionComponents {
     fn set_monitoring(&self, monitoring: SamplingSettings) {
-        self.monitoring.send_if_modified(|known| {
-            let differs = **known != monitoring;
-            if differs {
-                *known = Arc::new(monitoring);
-            }
-            differs
-        });
+        self.monitoring.send_if_modified(|known| std::mem::replace(known, Arc::new(monitoring)) != *known);
     }
 }
 
@@ -500,23 +494,7 @@ impl SessionLoop<'_> {
         let checks = Some(v1::NodeChecks { certificates, taken_ports, ..self.parts.checks.report() });
         let (machine, saved_revision) = (self.machine.status(), self.parts.revision.saved());
         let demand_jumped = std::mem::take(&mut self.demand_jumped);
-        let usage = &mut self.parts.usage;
-        if !usage.has_changed().unwrap_or(false) {
-            return v1::Heartbeat {
-                load,
-                engine_silent,
-                checks,
-                network,
-                machine,
-                saved_revision,
-                demand_jumped,
-                ..v1::Heartbeat::default()
-            };
-        }
-        let usage = usage.borrow_and_update();
-        v1::Heartbeat {
-            host: (usage.host.at.unix_ms() > 0).then(|| (&usage.host).into()),
-            instances: usage.instances.iter().map(v1::InstanceUsage::from).collect(),
+        let mut heartbeat = v1::Heartbeat {
             load,
             engine_silent,
             checks,
@@ -524,7 +502,14 @@ impl SessionLoop<'_> {
             machine,
             saved_revision,
             demand_jumped,
+            ..v1::Heartbeat::default()
+        };
+        if self.parts.usage.has_changed().unwrap_or(false) {
+            let usage = self.parts.usage.borrow_and_update();
+            heartbeat.host = (usage.host.at.unix_ms() > 0).then(|| (&usage.host).into());
+            heartbeat.instances = usage.instances.iter().map(v1::InstanceUsage::from).collect();
         }
+        heartbeat
     }
 
     async fn receive(&mut self, wire: v1::SessionResponse) -> Result<(), DisconnectReason> {
@@ -538,47 +523,34 @@ impl SessionLoop<'_> {
                 if !answer.mirrors.is_empty() {
                     self.parts.mirrors.send_replace(answer.mirrors);
                 }
-                Ok(())
             }
-            Message::Set(part) => match self.sets.take(part) {
-                Some(set) => self.assign(set.try_into()?).await,
-                None => Ok(()),
-            },
-            Message::Delta(delta) => self.assign(delta.try_into()?).await,
+            Message::Set(part) => {
+                if let Some(set) = self.sets.take(part) {
+                    self.assign(set.try_into()?).await?;
+                }
+            }
+            Message::Delta(delta) => self.assign(delta.try_into()?).await?,
             Message::Network(part) => {
                 if let Some((update, network)) = self.network.take(part).zip(self.parts.network.as_ref()) {
                     self.applied.note_network_update(network.apply(update.try_into()?));
                 }
-                Ok(())
             }
-            Message::Routing(part) => self.apply_routing(part).await,
-            Message::Monitoring(monitoring) => {
-                self.parts.set_monitoring(monitoring.try_into()?);
-                Ok(())
-            }
-            Message::StartLogs(start) => {
-                self.parts.logs.start(self.master, start);
-                Ok(())
-            }
-            Message::StartExec(start) => {
-                self.parts.exec.start(self.master, start);
-                Ok(())
-            }
-            Message::StartImageTasks(start) => {
-                self.parts.image_tasks.start(self.master, start);
-                Ok(())
-            }
+            Message::Routing(part) => self.apply_routing(part).await?,
+            Message::Monitoring(monitoring) => self.parts.set_monitoring(monitoring.try_into()?),
+            Message::StartLogs(start) => self.parts.logs.start(self.master, start),
+            Message::StartExec(start) => self.parts.exec.start(self.master, start),
+            Message::StartImageTasks(start) => self.parts.image_tasks.start(self.master, start),
             Message::StartVolumeTask(start) => {
                 // The data of an earlier snapshot must not supersede this backup.
                 self.parts.revision.note_change();
                 self.parts.volume_tasks.start(self.master, start);
-                Ok(())
             }
             Message::Redirect(v1::Redirect { leader, masters }) => {
-                Err(DisconnectReason::Redirected { leader, masters })
+                return Err(DisconnectReason::Redirected { leader, masters });
             }
-            Message::Welcome(_) => Err(invalid("message", "duplicate Welcome").into()),
+            Message::Welcome(_) => return Err(invalid("message", "duplicate Welcome").into()),
         }
+        Ok(())
     }
 
     /// A leader's term never changes during a session. A different term means that messages were mixed up.

@@ -57,13 +57,7 @@ impl InstancePublisher {
     /// Publishes the addresses of running containers, whether or not the containers have been reported.
     pub(super) fn publish_addresses(&self, state: &NodeState) {
         let addresses = LocalContainers::of(state);
-        self.addresses.send_if_modified(|known| {
-            let differs = **known != addresses;
-            if differs {
-                *known = Arc::new(addresses);
-            }
-            differs
-        });
+        self.addresses.send_if_modified(|known| std::mem::replace(known, Arc::new(addresses)) != *known);
     }
 
     pub(super) fn host_ports(&self) -> watch::Receiver<HostPorts> {
@@ -157,11 +151,7 @@ impl InstancePublisher {
             });
             containers.collect()
         };
-        self.running.send_if_modified(|known| {
-            let differs = **known != *running;
-            *known = running;
-            differs
-        });
+        self.running.send_if_modified(|known| std::mem::replace(known, running) != *known);
     }
 }
 

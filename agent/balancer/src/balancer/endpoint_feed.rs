@@ -93,11 +93,7 @@ impl EndpointFeed {
         let newest = self.newest.lock();
         let generation = if snapshot.session == newest.session { snapshot.table.generation() } else { 0 };
         let now = AppliedEndpoints { generation, busy };
-        self.applied.send_if_modified(|known| {
-            let is_new = *known != now;
-            *known = now;
-            is_new
-        });
+        self.applied.send_if_modified(|known| std::mem::replace(known, now) != *known);
     }
 }
 

@@ -51,11 +51,7 @@ impl Balancer {
             }
         }
         *self.conflicts.taken.lock() = taken;
-        self.warnings.send_if_modified(|known| {
-            let is_new = *known != now;
-            *known = now;
-            is_new
-        });
+        self.warnings.send_if_modified(|known| std::mem::replace(known, now) != *known);
     }
 }
 
