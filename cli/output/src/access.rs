@@ -1,9 +1,8 @@
 //! Table rows for users, tokens and secrets, and new tokens.
 
-use serde_json::Value;
 use skein_proto::v1::{CreateTokenResponse, GetCallerResponse, Role, Secret, Token, User};
 
-use super::{TableRow, json, text};
+use super::{TableRow, text};
 
 /// Describes what a user may do: `deployer for shop, blog*; may use bind-mounts`.
 pub fn rights(user: &User) -> String {
@@ -33,23 +32,14 @@ impl TableRow for User {
         ]
     });
 
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("User", self)
-    }
+    name_and_json!(|row| row.name.clone(), "User");
 }
 
 impl TableRow for GetCallerResponse {
-    fn name(&self) -> String {
-        self.user.as_ref().map(|user| user.name.clone()).unwrap_or_default()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("GetCallerResponse", self)
-    }
+    name_and_json!(
+        |row| row.user.as_ref().map(|user| user.name.clone()).unwrap_or_default(),
+        "GetCallerResponse"
+    );
 }
 
 impl TableRow for Token {
@@ -67,23 +57,11 @@ impl TableRow for Token {
         ]
     });
 
-    fn name(&self) -> String {
-        self.id.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Token", self)
-    }
+    name_and_json!(|row| row.id.clone(), "Token");
 }
 
 impl TableRow for CreateTokenResponse {
-    fn name(&self) -> String {
-        self.token.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("CreateTokenResponse", self)
-    }
+    name_and_json!(|row| row.token.clone(), "CreateTokenResponse");
 }
 
 impl TableRow for Secret {
@@ -98,13 +76,7 @@ impl TableRow for Secret {
         ]
     });
 
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Secret", self)
-    }
+    name_and_json!(|row| row.name.clone(), "Secret");
 }
 
 #[cfg(test)]

@@ -1,12 +1,11 @@
 //! Table rows for alerts, rules, receivers and silences.
 
-use serde_json::Value;
 use skein_proto::{
     convert::duration_from_wire,
     v1::{Alert, AlertPhase, ReceiverStatus, RuleStatus, Silence},
 };
 
-use super::{TableRow, json, text};
+use super::{TableRow, text};
 
 /// Labels that have a column of their own, so they are not repeated.
 const KNOWN: [&str; 2] = ["alertname", "severity"];
@@ -43,13 +42,7 @@ impl TableRow for Alert {
         ]
     });
 
-    fn name(&self) -> String {
-        self.labels.get("alertname").cloned().unwrap_or_default()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Alert", self)
-    }
+    name_and_json!(|row| row.labels.get("alertname").cloned().unwrap_or_default(), "Alert");
 }
 
 impl TableRow for RuleStatus {
@@ -68,13 +61,7 @@ impl TableRow for RuleStatus {
         ]
     });
 
-    fn name(&self) -> String {
-        self.rule.clone().unwrap_or_default().name
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("RuleStatus", self)
-    }
+    name_and_json!(|row| row.rule.clone().unwrap_or_default().name, "RuleStatus");
 }
 
 impl TableRow for ReceiverStatus {
@@ -88,13 +75,7 @@ impl TableRow for ReceiverStatus {
         ]
     });
 
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("ReceiverStatus", self)
-    }
+    name_and_json!(|row| row.name.clone(), "ReceiverStatus");
 }
 
 impl TableRow for Silence {
@@ -118,11 +99,5 @@ impl TableRow for Silence {
         ]
     });
 
-    fn name(&self) -> String {
-        self.id.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Silence", self)
-    }
+    name_and_json!(|row| row.id.clone(), "Silence");
 }

@@ -1,10 +1,9 @@
 //! Table rows for TLS certificates.
 
-use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::Certificate;
 
-use super::{TableRow, json, text};
+use super::{TableRow, text};
 
 /// The last error, or otherwise the first one that a node reports.
 pub fn problem(certificate: &Certificate) -> String {
@@ -48,11 +47,5 @@ impl TableRow for Certificate {
         ]
     });
 
-    fn name(&self) -> String {
-        if self.host.is_empty() { "*".to_owned() } else { self.host.clone() }
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Certificate", self)
-    }
+    name_and_json!(|row| if row.host.is_empty() { "*".to_owned() } else { row.host.clone() }, "Certificate");
 }

@@ -1,9 +1,8 @@
 //! Table rows for configs.
 
-use serde_json::Value;
 use skein_proto::v1::Config;
 
-use super::{TableRow, json, text};
+use super::{TableRow, text};
 
 impl TableRow for Config {
     columns!(|config, now| {
@@ -17,11 +16,5 @@ impl TableRow for Config {
         ]
     });
 
-    fn name(&self) -> String {
-        self.spec.clone().unwrap_or_default().name
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Config", self)
-    }
+    name_and_json!(|row| row.spec.clone().unwrap_or_default().name, "Config");
 }

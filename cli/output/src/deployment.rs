@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-use skein_common::Timestamp;
 use skein_proto::v1::{DeployedChange, DeployedService, Deployment, DeploymentOutcome};
 
-use super::{Column, TableRow, column, image, json, text, wide};
+use super::{TableRow, image, text};
 
 /// Number of names in a cell. The others are counted.
 const SHOWN: usize = 3;
@@ -17,21 +15,10 @@ pub(crate) fn short_commit(commit: &str) -> String {
 }
 
 impl TableRow for Deployment {
-    const COLUMNS: &'static [Column] = &[
-        column("DEPLOYMENT"),
-        column("TIME"),
-        column("USER"),
-        column("OUTCOME"),
-        column("COMMIT"),
-        column("IMAGES"),
-        wide("CHANGED"),
-        column("MESSAGE"),
-    ];
-
-    fn cells(&self, _now: Timestamp) -> Vec<String> {
+    columns!(|row, _| {
         let images: BTreeSet<_> =
-            self.services.iter().filter(|one| !one.image.is_empty()).map(image).collect();
-        let changed = self.services.iter().filter_map(|service| {
+            row.services.iter().filter(|one| !one.image.is_empty()).map(image).collect();
+        let changed = row.services.iter().filter_map(|service| {
             let mark = match service.change() {
                 DeployedChange::Created => '+',
                 DeployedChange::Updated => '~',
@@ -41,28 +28,27 @@ impl TableRow for Deployment {
             Some(format!("{mark}{}", service.name))
         });
         let rollback =
-            if self.restores == 0 { String::new() } else { format!("rollback to {}", self.restores) };
-        let mut message = vec![rollback.as_str(), &self.message, &self.reason];
-        message.retain(|part| !part.is_empty());
-        vec![
-            self.number.to_string(),
-            text::instant(self.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
-            self.user.clone(),
-            outcome(self).to_owned(),
-            short_commit(&self.commit),
-            some(images.into_iter().collect()),
-            some(changed.collect()),
-            message.join("; "),
+            if row.restores == 0 { String::new() } else { format!("rollback to {}", row.restores) };
+        let message: Vec<_> = [rollback.as_str(), &row.message, &row.reason]
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .collect();
+        [
+            column("DEPLOYMENT", row.number.to_string()),
+            column(
+                "TIME",
+                text::instant(row.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
+            ),
+            column("USER", row.user.clone()),
+            column("OUTCOME", outcome(row).to_owned()),
+            column("COMMIT", short_commit(&row.commit)),
+            column("IMAGES", some(images.into_iter().collect())),
+            wide("CHANGED", some(changed.collect())),
+            column("MESSAGE", message.join("; ")),
         ]
-    }
+    });
 
-    fn name(&self) -> String {
-        self.number.to_string()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Deployment", self)
-    }
+    name_and_json!(|row| row.number.to_string(), "Deployment");
 }
 
 pub fn outcome(deployment: &Deployment) -> &'static str {

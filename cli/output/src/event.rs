@@ -1,9 +1,8 @@
 //! Table rows for events, and the one-line format used when following them.
 
-use serde_json::Value;
 use skein_proto::v1::{Event, Severity};
 
-use super::{TableRow, json, text};
+use super::{TableRow, text};
 
 impl TableRow for Event {
     columns!(|event, _| {
@@ -20,13 +19,7 @@ impl TableRow for Event {
         ]
     });
 
-    fn name(&self) -> String {
-        self.sequence.to_string()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Event", self)
-    }
+    name_and_json!(|row| row.sequence.to_string(), "Event");
 }
 
 fn severity(event: &Event) -> &'static str {

@@ -1,9 +1,8 @@
 //! Table rows for pushed images, and image references in other tables.
 
-use serde_json::Value;
 use skein_proto::v1::Image;
 
-use super::{TableRow, json, text};
+use super::{TableRow, text};
 
 /// Omits the digest of a tagged image, as `docker service ls` does.
 pub fn short(reference: &str) -> String {
@@ -35,11 +34,5 @@ impl TableRow for Image {
         ]
     });
 
-    fn name(&self) -> String {
-        self.reference.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Image", self)
-    }
+    name_and_json!(|row| row.reference.clone(), "Image");
 }

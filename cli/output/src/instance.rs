@@ -1,9 +1,8 @@
 //! Table rows for instances.
 
-use serde_json::Value;
 use skein_proto::v1::{Desired, Instance, Phase, Protocol, RunState};
 
-use super::{TableRow, json, text};
+use super::{TableRow, text};
 
 impl TableRow for Instance {
     columns!(|instance, now| {
@@ -27,13 +26,7 @@ impl TableRow for Instance {
         ]
     });
 
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Instance", self)
-    }
+    name_and_json!(|row| row.name.clone(), "Instance");
 }
 
 pub fn phase(instance: &Instance) -> Phase {

@@ -1,9 +1,8 @@
 //! Table rows for the history of an instance.
 
-use serde_json::Value;
 use skein_proto::v1::{Desired, InstanceEvent};
 
-use super::{TableRow, json, text};
+use super::{TableRow, text};
 
 impl TableRow for InstanceEvent {
     columns!(|event, now| {
@@ -22,11 +21,5 @@ impl TableRow for InstanceEvent {
         ]
     });
 
-    fn name(&self) -> String {
-        self.revision.to_string()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("InstanceEvent", self)
-    }
+    name_and_json!(|row| row.revision.to_string(), "InstanceEvent");
 }

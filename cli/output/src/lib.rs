@@ -20,6 +20,27 @@ macro_rules! columns {
     };
 }
 
+/// Implements `name` and `json` of [`TableRow`] for a row that shows one API message.
+///
+/// The name is followed by the type of the message, and by the message unless it is the row itself.
+#[macro_export]
+macro_rules! name_and_json {
+    (|$row:ident| $name:expr, $type:literal) => {
+        name_and_json!(|$row| $name, $type, $row);
+    };
+    (|$row:ident| $name:expr, $type:literal, $message:expr) => {
+        fn name(&self) -> String {
+            let $row = self;
+            $name
+        }
+
+        fn json(&self) -> serde_json::Value {
+            let $row = self;
+            $crate::json::of_message($type, $message)
+        }
+    };
+}
+
 pub mod access;
 pub mod alert;
 pub mod backup;

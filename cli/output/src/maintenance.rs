@@ -1,10 +1,9 @@
 //! Reboot plans, and descriptions of a node's maintenance.
 
-use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{Liveness, Node, NodeMaintenance, PlannedReboot, RebootStep};
 
-use super::{Column, TableRow, column, json};
+use super::{Column, TableRow, column};
 
 impl TableRow for PlannedReboot {
     const COLUMNS: &'static [Column] = &[column("NODE"), column("ACTION"), column("MESSAGE")];
@@ -25,13 +24,7 @@ impl TableRow for PlannedReboot {
         vec![self.node_name.clone(), action.to_owned(), parts.join("; ")]
     }
 
-    fn name(&self) -> String {
-        self.node_name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("PlannedReboot", self)
-    }
+    name_and_json!(|row| row.node_name.clone(), "PlannedReboot");
 }
 
 #[must_use]

@@ -1,9 +1,8 @@
 //! Formats the results of a metrics query, and the list of metrics.
 
-use serde_json::Value;
 use skein_proto::v1::{MetricCurve, MetricName};
 
-use super::{TableRow, chart, json, text};
+use super::{TableRow, chart, text};
 
 /// The label that contains the name of a series.
 const NAME: &str = "__name__";
@@ -33,13 +32,7 @@ impl TableRow for MetricCurve {
         ]
     });
 
-    fn name(&self) -> String {
-        series(self)
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("MetricCurve", self)
-    }
+    name_and_json!(|row| series(row), "MetricCurve");
 }
 
 impl TableRow for MetricName {
@@ -53,11 +46,5 @@ impl TableRow for MetricName {
         ]
     });
 
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("MetricName", self)
-    }
+    name_and_json!(|row| row.name.clone(), "MetricName");
 }

@@ -1,9 +1,8 @@
 //! Table rows for networks.
 
-use serde_json::Value;
 use skein_proto::v1::Network;
 
-use super::{TableRow, json};
+use super::TableRow;
 
 impl TableRow for Network {
     columns!(|network, _| {
@@ -18,11 +17,5 @@ impl TableRow for Network {
         ]
     });
 
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Network", self)
-    }
+    name_and_json!(|row| row.name.clone(), "Network");
 }

@@ -51,13 +51,7 @@ impl TableRow for Node {
         ]
     });
 
-    fn name(&self) -> String {
-        name(self).to_owned()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Node", self)
-    }
+    name_and_json!(|row| name(row).to_owned(), "Node");
 }
 
 /// A node with the conditions that the leader reports for it.

@@ -1,10 +1,9 @@
 //! Table rows for the owners of names, and for exemptions.
 
-use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{Exemption, Owner};
 
-use super::{Column, TableRow, column, json, text};
+use super::{Column, TableRow, column, text};
 
 /// `host shop.example belongs to blog, shop`.
 pub fn ownership(owner: &Owner) -> String {
@@ -28,13 +27,7 @@ impl TableRow for Owner {
         vec![kind(self), self.name.clone(), stacks, duration.to_owned()]
     }
 
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Owner", self)
-    }
+    name_and_json!(|row| row.name.clone(), "Owner");
 }
 
 impl TableRow for Exemption {
@@ -42,11 +35,5 @@ impl TableRow for Exemption {
         [column("OBJECT", exemption.object.clone()), column("IF CREATED AGAIN", exemption.denial.clone())]
     });
 
-    fn name(&self) -> String {
-        self.object.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Exemption", self)
-    }
+    name_and_json!(|row| row.object.clone(), "Exemption");
 }

@@ -1,9 +1,8 @@
 //! Shows the scheduler's comparison of nodes, and the moves of a rebalancing.
 
-use serde_json::Value;
 use skein_proto::v1::{NodeScore, RebalanceMove};
 
-use super::{TableRow, json};
+use super::TableRow;
 
 impl TableRow for NodeScore {
     columns!(|score, _| {
@@ -22,13 +21,7 @@ impl TableRow for NodeScore {
         ]
     });
 
-    fn name(&self) -> String {
-        self.node_name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("NodeScore", self)
-    }
+    name_and_json!(|row| row.node_name.clone(), "NodeScore");
 }
 
 impl TableRow for RebalanceMove {
@@ -44,11 +37,5 @@ impl TableRow for RebalanceMove {
         ]
     });
 
-    fn name(&self) -> String {
-        self.instance_name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("RebalanceMove", self)
-    }
+    name_and_json!(|row| row.instance_name.clone(), "RebalanceMove");
 }

@@ -1,10 +1,9 @@
 //! Table rows for pools, their past actions and their simulated actions.
 
-use serde_json::Value;
 use skein_common::{Timestamp, pool::HourlyCost};
 use skein_proto::v1::{Pool, PoolAction, PoolPhase, SimulatedPool, pool_provider::Provider};
 
-use super::{Column, TableRow, column, json, text};
+use super::{Column, TableRow, column, text};
 
 impl TableRow for Pool {
     columns!(|row, now| {
@@ -51,13 +50,7 @@ impl TableRow for Pool {
         ]
     });
 
-    fn name(&self) -> String {
-        self.spec.clone().unwrap_or_default().name
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Pool", self)
-    }
+    name_and_json!(|row| row.spec.clone().unwrap_or_default().name, "Pool");
 }
 
 const fn provider(provider: Option<&Provider>) -> &'static str {
@@ -78,13 +71,7 @@ impl TableRow for PoolAction {
         vec![at, self.kind.clone(), self.node.clone(), self.reason.clone()]
     }
 
-    fn name(&self) -> String {
-        self.node.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("PoolAction", self)
-    }
+    name_and_json!(|row| row.node.clone(), "PoolAction");
 }
 
 impl TableRow for SimulatedPool {
@@ -97,11 +84,5 @@ impl TableRow for SimulatedPool {
         vec![self.name.clone(), self.nodes.to_string(), self.asked.to_string(), idle, why.clone()]
     }
 
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("SimulatedPool", self)
-    }
+    name_and_json!(|row| row.name.clone(), "SimulatedPool");
 }

@@ -10,7 +10,7 @@ use skein_proto::v1::{
     TrafficVerdict, service_spec::Mode,
 };
 
-use super::{Column, TableRow, column, json, text};
+use super::{Column, TableRow, column, text};
 
 const SHOW_OOM_KILL_FOR: Duration = Duration::from_hours(1);
 
@@ -56,13 +56,7 @@ impl TableRow for Service {
         ]
     });
 
-    fn name(&self) -> String {
-        name(self).to_owned()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Service", self)
-    }
+    name_and_json!(|row| name(row).to_owned(), "Service");
 }
 
 pub fn name(service: &Service) -> &str {

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
-use serde_json::Value;
 use skein_output::{
     OutputFormat, TableRow,
     chart::{self, Bar},
-    columns, document, json, pretty, text, yaml,
+    columns, document, json, name_and_json, pretty, text, yaml,
 };
 use skein_proto::v1::{AutoscaleDecision, AutoscaleMode, AutoscaleStatus};
 
@@ -165,13 +164,7 @@ impl TableRow for AutoscaledService {
         ]
     });
 
-    fn name(&self) -> String {
-        self.0.service_name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("AutoscaleStatus", &self.0)
-    }
+    name_and_json!(|row| row.0.service_name.clone(), "AutoscaleStatus", &row.0);
 }
 
 impl AutoscaledService {
@@ -205,11 +198,9 @@ impl TableRow for DecisionRow {
         ]
     });
 
-    fn name(&self) -> String {
-        text::instant(self.0.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("AutoscaleDecision", &self.0)
-    }
+    name_and_json!(
+        |row| text::instant(row.0.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
+        "AutoscaleDecision",
+        &row.0
+    );
 }

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
-use serde_json::Value;
 use skein_common::Timestamp;
-use skein_output::{Column, TableRow, column, json, text, wide};
+use skein_output::{Column, TableRow, column, name_and_json, text, wide};
 use skein_proto::v1::{Resources, SizeRecommendation};
 
 use crate::{app::App, completion, failure::Failure};
@@ -86,13 +85,7 @@ impl TableRow for SizeRow {
         [self.name()].into_iter().chain(sizes).chain([history, row.oom_kills.to_string()]).collect()
     }
 
-    fn name(&self) -> String {
-        self.0.service_name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("SizeRecommendation", &self.0)
-    }
+    name_and_json!(|row| row.0.service_name.clone(), "SizeRecommendation", &row.0);
 }
 
 fn size(size: Option<Resources>) -> String {

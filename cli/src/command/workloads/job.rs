@@ -3,10 +3,9 @@
 use std::cmp::Reverse;
 
 use clap_complete::ArgValueCompleter;
-use serde_json::Value;
 use skein_common::Timestamp;
 use skein_output::{
-    TableRow, columns, json,
+    TableRow, columns, name_and_json,
     service::{is_run, name},
     text,
 };
@@ -194,13 +193,7 @@ impl TableRow for JobRow {
         ]
     });
 
-    fn name(&self) -> String {
-        name(&self.service).to_owned()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Service", &self.service)
-    }
+    name_and_json!(|row| name(&row.service).to_owned(), "Service", &row.service);
 }
 
 /// A run of a job.
@@ -225,11 +218,5 @@ impl TableRow for JobRunRow {
         ]
     });
 
-    fn name(&self) -> String {
-        name(&self.0).to_owned()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Service", &self.0)
-    }
+    name_and_json!(|row| name(&row.0).to_owned(), "Service", &row.0);
 }

@@ -12,7 +12,7 @@ use prost_reflect::{
 use serde_json::Value;
 use skein_common::{cluster::VolumeBackupConfig, resources::amount::parse_bytes};
 use skein_compose::diagnostic::suggest;
-use skein_output::{OutputFormat, TableRow, columns, json, text};
+use skein_output::{OutputFormat, TableRow, columns, json, name_and_json, text};
 use skein_proto::{
     convert::{duration_from_wire, duration_to_wire},
     v1::{ClusterConfig, GetClusterConfigResponse},
@@ -290,13 +290,7 @@ fn show(app: &App, known: &GetClusterConfigResponse) -> Result<(), Failure> {
 struct ClusterConfigOutput(GetClusterConfigResponse);
 
 impl TableRow for ClusterConfigOutput {
-    fn name(&self) -> String {
-        self.0.etag.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("GetClusterConfigResponse", &self.0)
-    }
+    name_and_json!(|row| row.0.etag.clone(), "GetClusterConfigResponse", &row.0);
 }
 
 struct SettingRow {

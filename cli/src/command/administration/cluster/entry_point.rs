@@ -4,10 +4,9 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use serde_json::Value;
 use skein_common::{Timestamp, cluster::entry_point::PUBLIC_ADDRESS_LABEL};
 use skein_output::{
-    Column, OutputFormat, TableRow, column, json,
+    Column, OutputFormat, TableRow, column, name_and_json,
     text::{self, printable},
 };
 use skein_proto::{
@@ -236,13 +235,11 @@ async fn status(app: &App) -> Result<(), Failure> {
 struct EntryPointOutput(GetEntryPointResponse);
 
 impl TableRow for EntryPointOutput {
-    fn name(&self) -> String {
-        self.0.config.as_ref().map(|config| config.names.join(",")).unwrap_or_default()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("GetEntryPointResponse", &self.0)
-    }
+    name_and_json!(
+        |row| row.0.config.as_ref().map(|config| config.names.join(",")).unwrap_or_default(),
+        "GetEntryPointResponse",
+        &row.0
+    );
 }
 
 struct EntryNodeRow(EntryNode);
@@ -256,11 +253,5 @@ impl TableRow for EntryNodeRow {
         vec![name, addresses.join(","), if is_published { "yes" } else { "no" }.to_owned(), obstacle]
     }
 
-    fn name(&self) -> String {
-        self.0.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("EntryNode", &self.0)
-    }
+    name_and_json!(|row| row.0.name.clone(), "EntryNode", &row.0);
 }

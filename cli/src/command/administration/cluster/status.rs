@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-use skein_output::{OutputFormat, TableRow, columns, json, text};
+use skein_output::{OutputFormat, TableRow, columns, name_and_json, text};
 use skein_proto::v1::{GetStatusRequest, GetStatusResponse, Member, MemberRole};
 
 use crate::{
@@ -200,13 +199,7 @@ async fn fetch_member_status(app: &App, address: &str) -> Result<GetStatusRespon
 struct ClusterStatusOutput(GetStatusResponse);
 
 impl TableRow for ClusterStatusOutput {
-    fn name(&self) -> String {
-        self.0.cluster_id.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("GetStatusResponse", &self.0)
-    }
+    name_and_json!(|row| row.0.cluster_id.clone(), "GetStatusResponse", &row.0);
 }
 
 struct MemberView {
@@ -262,13 +255,7 @@ impl TableRow for MemberView {
         ]
     });
 
-    fn name(&self) -> String {
-        self.member.name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("Member", &self.member)
-    }
+    name_and_json!(|row| row.member.name.clone(), "Member", &row.member);
 }
 
 #[cfg(test)]

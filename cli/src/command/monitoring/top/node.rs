@@ -1,7 +1,6 @@
 //! `skein top` for nodes.
 
-use serde_json::Value;
-use skein_output::{TableRow, columns, json, text};
+use skein_output::{TableRow, columns, name_and_json, text};
 use skein_proto::v1::NodeUsage;
 
 use crate::{app::App, failure::Failure};
@@ -52,11 +51,5 @@ impl TableRow for NodeRow {
         ]
     });
 
-    fn name(&self) -> String {
-        self.usage.node_name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("NodeUsage", &self.usage)
-    }
+    name_and_json!(|row| row.usage.node_name.clone(), "NodeUsage", &row.usage);
 }

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-use skein_output::{TableRow, columns, json, text};
+use skein_output::{TableRow, columns, name_and_json, text};
 use skein_proto::v1::ServiceUsage;
 
 use crate::{app::App, failure::Failure};
@@ -62,13 +61,7 @@ impl TableRow for ServiceRow {
         ]
     });
 
-    fn name(&self) -> String {
-        self.usage.service_name.clone()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("ServiceUsage", &self.usage)
-    }
+    name_and_json!(|row| row.usage.service_name.clone(), "ServiceUsage", &row.usage);
 }
 
 /// `1.5ms`, `250ms`, `1.2s`.

@@ -2,7 +2,7 @@
 
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
-use skein_output::{TableRow, columns, json, service::name, text};
+use skein_output::{TableRow, columns, json, name_and_json, service::name, text};
 use skein_proto::v1::{RolloutControl, Service, ServiceGeneration, ServiceSpec};
 
 use crate::{
@@ -180,11 +180,5 @@ impl TableRow for GenerationRow {
         ]
     });
 
-    fn name(&self) -> String {
-        self.kept.generation.to_string()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("ServiceGeneration", &self.kept)
-    }
+    name_and_json!(|row| row.kept.generation.to_string(), "ServiceGeneration", &row.kept);
 }
