@@ -5,10 +5,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use skein_common::resources::amount;
+use skein_common::{Resources, resources::amount};
 
 use super::{
-    diagnostic::{DiagnosticReport, SourcePosition, path_of_key},
+    diagnostic::{DiagnosticReport, SourcePosition, origin::FieldOrigins, path_of_key},
     keys::{self, KeyTable},
     yaml::{Scalar, YamlEntry, YamlNode, YamlValue},
 };
@@ -33,6 +33,11 @@ impl<'a> Section<'a> {
     /// Returns the value of a key, unless it is absent or empty.
     pub fn get(&self, key: &str) -> Option<Field<'a>> {
         self.all().find(|(name, _)| *name == key).map(|(_, field)| field).filter(|field| !field.is_null())
+    }
+
+    /// Like [`Self::get`], and records the key as the origin of `spec_field`.
+    pub fn source_of(&self, key: &str, spec_field: &str, origins: &mut FieldOrigins) -> Option<Field<'a>> {
+        self.get(key).inspect(|field| origins.add(spec_field, &field.path, field.node.at))
     }
 
     pub fn all(&self) -> impl Iterator<Item = (&'a str, Field<'a>)> + use<'a> {
@@ -68,6 +73,14 @@ impl<'a> Section<'a> {
         self.get(key)?.choice(of, report)
     }
 
+    /// Reads `cpus` and `memory`. A missing amount is zero.
+    pub fn resources(&self, report: &mut DiagnosticReport) -> Resources {
+        Resources {
+            cpu_millis: self.get("cpus").and_then(|field| field.cpu_millis(report)).unwrap_or_default(),
+            memory_bytes: self.get("memory").and_then(|field| field.bytes(report)).unwrap_or_default(),
+        }
+    }
+
     pub fn labels(&self, key: &str, report: &mut DiagnosticReport) -> BTreeMap<String, String> {
         self.get(key).map(|field| field.labels(report)).unwrap_or_default()
     }
@@ -76,6 +89,10 @@ impl<'a> Section<'a> {
 impl<'a> Field<'a> {
     pub fn is_null(&self) -> bool {
         matches!(&self.node.value, YamlValue::Scalar(scalar) if scalar.is_null())
+    }
+
+    pub fn is_map(&self) -> bool {
+        matches!(self.node.value, YamlValue::Map(_))
     }
 
     pub fn error(&self, report: &mut DiagnosticReport, message: impl Into<String>) {
@@ -101,9 +118,8 @@ impl<'a> Field<'a> {
 
     /// Returns the map without checking its keys, or `None` if it is not a map. The caller reports the error.
     pub fn map(&self) -> Option<Section<'a>> {
-        matches!(self.node.value, YamlValue::Map(_))
-            .then(|| self.free_section(&mut DiagnosticReport::default()))
-            .flatten()
+        let YamlValue::Map(entries) = &self.node.value else { return None };
+        Some(Section { path: self.path.clone(), entries })
     }
 
     /// Returns a map with user-defined keys.
@@ -181,11 +197,7 @@ impl<'a> Field<'a> {
             YamlValue::List(_) => self.texts(report),
             YamlValue::Scalar(_) => {
                 let text = self.text(report)?;
-                let words = shlex::split(&text);
-                if words.is_none() {
-                    self.error(report, "unterminated quote or escape sequence");
-                }
-                words
+                shlex::split(&text).or_else(|| self.reject(report, "unterminated quote or escape sequence"))
             }
             YamlValue::Map(_) => self.unexpected("a command line or a list of words", report),
         }
@@ -266,10 +278,7 @@ impl<'a> Field<'a> {
     pub fn permille(&self, report: &mut DiagnosticReport) -> Option<u16> {
         let expected = "a fraction from 0 to 1, such as 0.25";
         let scalar = self.scalar(expected, report)?;
-        match amount::parse_permille(&scalar.text) {
-            Some(permille) => Some(permille),
-            None => self.unexpected(expected, report),
-        }
+        amount::parse_permille(&scalar.text).or_else(|| self.unexpected(expected, report))
     }
 
     /// Returns file permissions.

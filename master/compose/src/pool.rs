@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use skein_common::{
-    Resources,
     node::Platform,
     placement::GenericResource,
     pool::{
@@ -193,10 +192,10 @@ fn template(
         };
         origins.add(spelled, &inner.path, inner.node.at);
     }
-    let mut template = NodeTemplate { capacity: amounts(&section, report), ..NodeTemplate::default() };
+    let mut template = NodeTemplate { capacity: section.resources(report), ..NodeTemplate::default() };
     if let Some(field) = section.get("reserved") {
         let section = field.section(keys::POOL_AMOUNTS, report)?;
-        template.reserved = amounts(&section, report);
+        template.reserved = section.resources(report);
     }
     if let Some(field) = section.get("labels") {
         for (name, value, _) in field.pairs(report)? {
@@ -220,13 +219,6 @@ fn template(
     Some(template)
 }
 
-fn amounts(section: &Section<'_>, report: &mut DiagnosticReport) -> Resources {
-    Resources {
-        cpu_millis: section.get("cpus").and_then(|field| field.cpu_millis(report)).unwrap_or_default(),
-        memory_bytes: section.get("memory").and_then(|field| field.bytes(report)).unwrap_or_default(),
-    }
-}
-
 /// Reads a resource in the agent's syntax: `gpu=2`, `gpu=4:A100`.
 fn resource(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<GenericResource> {
     let text = item.text(report)?;
@@ -235,13 +227,8 @@ fn resource(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<GenericRe
         let count = count.parse().ok().filter(|count| *count > 0 && !name.is_empty())?;
         Some(GenericResource { name: name.to_owned(), model: model.to_owned(), count })
     });
-    if read.is_none() {
-        item.error(
-            report,
-            format!("{text:?} must have the form NAME=COUNT[:MODEL], such as gpu=2 or gpu=4:A100"),
-        );
-    }
-    read
+    let form = "NAME=COUNT[:MODEL], such as gpu=2 or gpu=4:A100";
+    read.or_else(|| item.reject(report, format!("{text:?} must have the form {form}")))
 }
 
 fn limits(
@@ -280,10 +267,7 @@ fn duration_or_off(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<D
 fn percent(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u32> {
     let scalar = field.scalar("a percentage such as 10%", report)?;
     let read = scalar.text.trim().trim_end_matches('%').parse().ok();
-    if read.is_none() {
-        field.error(report, format!("{:?} is not a percentage such as 10%", scalar.text));
-    }
-    read
+    read.or_else(|| field.reject(report, format!("{:?} is not a percentage such as 10%", scalar.text)))
 }
 
 /// How long a manually set size is held, unless the user sets another duration.

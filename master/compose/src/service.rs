@@ -106,8 +106,7 @@ pub fn read(
     shorthands::read(&section, &mut spec, &mut origins, report);
     container_options::read(&section, around.files, &mut spec, &mut origins, report);
     spec.pre_start = pre_start::read(&section, around.files, &mut origins, report);
-    if let Some(field) = section.get("pids_limit") {
-        origins.add("spec.resources.pids", &field.path, field.node.at);
+    if let Some(field) = section.source_of("pids_limit", "spec.resources.pids", &mut origins) {
         spec.resources.pids = deploy::pids(&field, report);
     }
     if let Some(field) = section.get("x-skein") {
@@ -153,8 +152,7 @@ fn dependencies(
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
 ) -> Vec<StackDependency> {
-    let Some(field) = section.get("depends_on") else { return Vec::new() };
-    origins.add("depends_on", &field.path, field.node.at);
+    let Some(field) = section.source_of("depends_on", "depends_on", origins) else { return Vec::new() };
     origins.add("spec.depends_on", &field.path, field.node.at);
     let found = depends_on::read(&field, around.services, report);
     let names = extension::ServiceNameResolver { stack: around.stack, services: around.services, own: "" };

@@ -1,11 +1,8 @@
 //! Reads `deploy`: replicas, placement, resources, updates and restarts.
 
-use skein_common::{
-    Resources,
-    service::{
-        DEFAULT_PIDS, DEFAULT_REPLICAS, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
-        ServiceSpec,
-    },
+use skein_common::service::{
+    DEFAULT_PIDS, DEFAULT_REPLICAS, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
+    ServiceSpec,
 };
 
 use super::{placement, rollout};
@@ -32,8 +29,7 @@ pub fn read(
         origins.add("spec.networking.dnsrr", &field.path, field.node.at);
         spec.networking.dnsrr = true;
     }
-    if let Some(field) = section.get("labels") {
-        origins.add("spec.labels", &field.path, field.node.at);
+    if let Some(field) = section.source_of("labels", "spec.labels", origins) {
         for (name, value) in field.labels(report) {
             if name == STACK_LABEL {
                 field.error(report, format!("the label {STACK_LABEL} is reserved for Skein: remove it"));
@@ -46,21 +42,17 @@ pub fn read(
         spec.resources = resources(&field, origins, report);
         generic_resources(&field, spec, origins, report);
     }
-    if let Some(field) = section.get("restart_policy") {
-        origins.add("spec.restart", &field.path, field.node.at);
+    if let Some(field) = section.source_of("restart_policy", "spec.restart", origins) {
         let usual = if spec.mode.is_job() { RestartCondition::OnFailure } else { RestartCondition::Any };
         spec.restart = restart(&field, usual, report);
     }
-    if let Some(field) = section.get("placement") {
-        origins.add("spec.placement", &field.path, field.node.at);
+    if let Some(field) = section.source_of("placement", "spec.placement", origins) {
         roles = placement::read(&field, spec, origins, report);
     }
-    if let Some(field) = section.get("update_config") {
-        origins.add("spec.update", &field.path, field.node.at);
+    if let Some(field) = section.source_of("update_config", "spec.update", origins) {
         spec.update = rollout::read(&field, false, spec.availability, report);
     }
-    if let Some(field) = section.get("rollback_config") {
-        origins.add("spec.rollback", &field.path, field.node.at);
+    if let Some(field) = section.source_of("rollback_config", "spec.rollback", origins) {
         spec.rollback = Some(rollout::read(&field, true, spec.availability, report));
     }
     roles
@@ -73,24 +65,14 @@ fn mode(
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
 ) {
-    let kind = section.get("mode").and_then(|field| {
-        let kind = field.text(report)?;
-        let known = matches!(kind.as_str(), "replicated" | "global" | "replicated-job" | "global-job");
-        if !known {
-            let known = "replicated, global, replicated-job, global-job";
-            field.error(report, format!("{kind:?} is not one of {known}"));
-        }
-        known.then_some(kind)
-    });
-    let kind = kind.as_deref().unwrap_or("replicated");
-    let replicas = section.get("replicas").and_then(|field| {
-        origins.add("spec.mode", &field.path, field.node.at);
+    let kinds = ["replicated", "global", "replicated-job", "global-job"].map(|kind| (kind, kind));
+    let kind = section.choice("mode", &kinds, report).unwrap_or("replicated");
+    let replicas = section.source_of("replicas", "spec.mode", origins).and_then(|field| {
         if kind.starts_with("global") {
             return field
                 .reject(report, format!("a {kind} service has one instance on every node: remove replicas"));
         }
-        let replicas = field.integer(0, u64::from(u32::MAX), report)?;
-        u32::try_from(replicas).ok()
+        field.count(0, report)
     });
     let replicas = replicas.unwrap_or(DEFAULT_REPLICAS);
     spec.mode = match kind {
@@ -112,8 +94,7 @@ fn resources(
     let mut found = ResourceRequirements::default();
     let Some(section) = field.section(keys::RESOURCES, report) else { return found };
     origins.add("spec.resources", &field.path, field.node.at);
-    let limits = section.get("limits").and_then(|field| field.free_section(&mut DiagnosticReport::default()));
-    if let Some(field) = limits.and_then(|limits| limits.get("pids")) {
+    if let Some(field) = section.get("limits").and_then(|limits| limits.map()?.get("pids")) {
         origins.add("spec.resources.pids", &field.path, field.node.at);
         found.pids = pids(&field, report);
     }
@@ -122,16 +103,9 @@ fn resources(
         ("reservations", keys::RESERVATION, "spec.resources.reservation", &mut found.reservation),
     ] {
         let Some(part) = section.get(key).and_then(|field| field.section(keys, report)) else { continue };
-        let (cpus, memory) = (part.get("cpus"), part.get("memory"));
-        for (name, field) in [("cpu_millis", &cpus), ("memory_bytes", &memory)] {
-            if let Some(field) = field {
-                origins.add(format!("{spec_field}.{name}"), &field.path, field.node.at);
-            }
-        }
-        *amount = Resources {
-            cpu_millis: cpus.and_then(|field| field.cpu_millis(report)).unwrap_or_default(),
-            memory_bytes: memory.and_then(|field| field.bytes(report)).unwrap_or_default(),
-        };
+        part.source_of("cpus", &format!("{spec_field}.cpu_millis"), origins);
+        part.source_of("memory", &format!("{spec_field}.memory_bytes"), origins);
+        *amount = part.resources(report);
     }
     found
 }
@@ -162,9 +136,7 @@ fn generic_resources(
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
 ) {
-    let mut ignored = DiagnosticReport::default();
-    let reservations = field.free_section(&mut ignored).and_then(|section| section.get("reservations"));
-    let reservations = reservations.and_then(|field| field.free_section(&mut ignored));
+    let reservations = field.map().and_then(|section| section.get("reservations")?.map());
     let Some(field) = reservations.and_then(|section| section.get("generic_resources")) else { return };
     origins.add("spec.placement.generic", &field.path, field.node.at);
     spec.placement.generic = placement::generic_resources(&field, report);
@@ -178,15 +150,12 @@ fn restart(field: &Field<'_>, usual: RestartCondition, report: &mut DiagnosticRe
         ("none", RestartCondition::None),
     ];
     let condition = section.choice("condition", &conditions, report);
-    let attempts =
-        section.get("max_attempts").and_then(|field| field.integer(0, u64::from(u32::MAX), report));
+    let attempts = section.count("max_attempts", 0, report);
     RestartPolicy {
         condition: condition.unwrap_or(usual),
         delay: section.duration("delay", report),
         // As in Docker, 0 means no limit. To disable restarts, use `condition: none`.
-        max_attempts: attempts
-            .and_then(|attempts| u32::try_from(attempts).ok())
-            .filter(|attempts| *attempts > 0),
+        max_attempts: attempts.filter(|attempts| *attempts > 0),
         window: section.duration("window", report).unwrap_or_default(),
         ..RestartPolicy::default()
     }

@@ -15,7 +15,6 @@ use crate::{
     field::{Field, Section},
     input::{dotenv, encoding, paths, variable_values::VariableResolver},
     keys,
-    yaml::YamlValue,
 };
 
 /// Access to everything outside the Compose file: its directory, the variables, and other files.
@@ -181,7 +180,7 @@ impl EnvFile {
     /// Reads the file of a path, or of `{ path, required, format }`.
     fn read(field: &Field<'_>, files: &FileContext<'_>, report: &mut DiagnosticReport) -> Option<Self> {
         let (mut path, mut required, mut is_raw) = (field.clone(), true, false);
-        if matches!(field.node.value, YamlValue::Map(_)) {
+        if field.is_map() {
             let section = field.section(keys::ENV_FILE, report)?;
             path = section.get("path").or_else(|| field.reject(report, "path is required"))?;
             required = section.get("required").map_or(Some(true), |field| field.boolean(report))?;

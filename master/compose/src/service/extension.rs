@@ -24,7 +24,6 @@ use crate::{
     field::{Field, Section},
     keys,
     names::service_name,
-    yaml::YamlValue,
 };
 
 /// The keyword that a service can use to refer to itself.
@@ -59,15 +58,13 @@ pub fn read(
 ) {
     let Some(section) = field.section(keys::EXTENSION, report) else { return };
     placement(&section, spec, names, origins, report);
-    if let Some(field) = section.get("disruption") {
-        origins.add("spec.max_unavailable", &field.path, field.node.at);
+    if let Some(field) = section.source_of("disruption", "spec.max_unavailable", origins) {
         spec.disruption = disruption(&field, report);
         if let Some(warning) = blocks_updates(spec) {
             report.warn(field.node.at, &field.path, warning);
         }
     }
-    if let Some(field) = section.get("balance") {
-        origins.add("spec.balance", &field.path, field.node.at);
+    if let Some(field) = section.source_of("balance", "spec.balance", origins) {
         origins.add("spec.networking.path", &field.path, field.node.at);
         spec.balance = balance::read(&field, &mut spec.networking.path, report);
     }
@@ -77,16 +74,13 @@ pub fn read(
     if let Some(field) = section.get("probes") {
         spec.container.probes = probes::read(&field, origins, report);
     }
-    if let Some(field) = section.get("canary") {
-        origins.add("spec.update.canary", &field.path, field.node.at);
+    if let Some(field) = section.source_of("canary", "spec.update.canary", origins) {
         canary(&field, spec, report);
     }
-    if let Some(field) = section.get("job") {
-        origins.add("spec.job_policy", &field.path, field.node.at);
+    if let Some(field) = section.source_of("job", "spec.job_policy", origins) {
         job(&field, spec, report);
     }
-    if let Some(field) = section.get("schedule") {
-        origins.add("spec.schedule", &field.path, field.node.at);
+    if let Some(field) = section.source_of("schedule", "spec.schedule", origins) {
         spec.schedule = schedule::read(&field, origins, report);
     }
     if let Some(field) = section.get("backup") {
@@ -105,11 +99,10 @@ pub fn read(
     }
     spec.networking.needs_internet = section.boolean("needs_internet", report) == Some(true);
     spec.update.ignores_traffic = section.boolean("judge_traffic", report) == Some(false);
-    if let Some(field) = section.get("progress_deadline") {
-        origins.add("spec.update.progress_deadline", &field.path, field.node.at);
-        if let Some(deadline) = field.duration(report) {
-            spec.update.progress_deadline = deadline;
-        }
+    if let Some(field) = section.source_of("progress_deadline", "spec.update.progress_deadline", origins)
+        && let Some(deadline) = field.duration(report)
+    {
+        spec.update.progress_deadline = deadline;
     }
 }
 
@@ -133,10 +126,7 @@ fn sizing(
     let section = field.section(keys::SIZING, report)?;
     let [min, max] = ["min", "max"].map(|key| {
         let size = section.get(key).and_then(|field| field.section(keys::SIZE, report));
-        size.map_or(Resources::ZERO, |size| Resources {
-            cpu_millis: size.get("cpus").and_then(|field| field.cpu_millis(report)).unwrap_or_default(),
-            memory_bytes: size.get("memory").and_then(|field| field.bytes(report)).unwrap_or_default(),
-        })
+        size.map_or(Resources::ZERO, |size| size.resources(report))
     });
     let is_on = section.get("auto").map_or(Some(true), |field| field.boolean(report))?;
     is_on.then_some(SizingPolicy { min, max })
@@ -150,8 +140,7 @@ fn placement(
     report: &mut DiagnosticReport,
 ) {
     let policy = &mut spec.placement;
-    if let Some(field) = section.get("priority") {
-        origins.add("spec.placement.priority", &field.path, field.node.at);
+    if let Some(field) = section.source_of("priority", "spec.placement.priority", origins) {
         let priority = field.integer(0, 100, report).and_then(|priority| u8::try_from(priority).ok());
         policy.priority = priority.unwrap_or(policy.priority);
     }
@@ -198,7 +187,7 @@ fn affinity(
     names: &ServiceNameResolver<'_>,
     report: &mut DiagnosticReport,
 ) -> Option<Affinity> {
-    if !matches!(item.node.value, YamlValue::Map(_)) {
+    if !item.is_map() {
         let service = names.full(&item.text(report)?);
         return Some(Affinity { service, key: TopologyKey::Node, direction, weight: None });
     }
@@ -219,7 +208,7 @@ fn affinity(
 
 /// Reads a topology key (with a skew of 1), or `{ across, max_skew, min_domains }`.
 fn spread(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<TopologySpread> {
-    if !matches!(item.node.value, YamlValue::Map(_)) {
+    if !item.is_map() {
         return Some(TopologySpread { key: topology(item, report)?, max_skew: 1, min_domains: 0 });
     }
     let section = item.section(keys::SPREAD, report)?;
@@ -236,7 +225,7 @@ fn spread(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<TopologySpr
 /// Reads `gpu: 2`, `gpu: 0.5` (half of one device), or `gpu: { count, share, models }`.
 fn device(name: &str, field: &Field<'_>, report: &mut DiagnosticReport) -> Option<GenericRequest> {
     let request = |count, millis, models| GenericRequest { name: name.to_owned(), count, millis, models };
-    if !matches!(field.node.value, YamlValue::Map(_)) {
+    if !field.is_map() {
         let millis = field.cpu_millis(report)?;
         let whole = millis / u64::from(WHOLE_MILLIS);
         return match (whole, millis % u64::from(WHOLE_MILLIS)) {
@@ -271,8 +260,7 @@ fn restart(
         ("reset_after", &mut spec.restart.reset_after),
         ("unhealthy_after", &mut spec.restart.unhealthy_after),
     ] {
-        if let Some(field) = section.get(key) {
-            origins.add(format!("spec.restart.{key}"), &field.path, field.node.at);
+        if let Some(field) = section.source_of(key, &format!("spec.restart.{key}"), origins) {
             *time = field.duration(report);
         }
     }
@@ -320,7 +308,7 @@ fn job(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport)
 
 /// A number of instances, or `{ instances, promote: auto|manual }`.
 fn canary(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
-    if !matches!(field.node.value, YamlValue::Map(_)) {
+    if !field.is_map() {
         spec.update.canary = field.count(0, report).unwrap_or_default();
         return;
     }

@@ -187,7 +187,7 @@ fn attachments(
         };
         reject_none(&key, network, &field, report);
         let aliases = &mut found.entry(&network.name).or_insert_with(|| network.clone()).aliases;
-        if matches!(field.node.value, YamlValue::Map(_)) {
+        if field.is_map() {
             let section = field.section(keys::ATTACHMENT, report);
             let names = section.and_then(|section| section.get("aliases")?.items(report));
             aliases.extend(names.into_iter().flatten().filter_map(|name| name.text(report)));

@@ -151,7 +151,7 @@ pub fn limit_to_loopback(loopback: &BTreeMap<(Protocol, u16), IpAddr>, spec: &mu
 }
 
 fn item_ports(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<AddressedPorts> {
-    if !matches!(item.node.value, YamlValue::Map(_)) {
+    if !item.is_map() {
         return short(item, report);
     }
     let ports = vec![long(item, report)?];

@@ -16,8 +16,7 @@ pub fn read(
     report: &mut DiagnosticReport,
 ) -> Vec<PreStartStep> {
     let mut steps = Vec::new();
-    let Some(field) = service.get("pre_start") else { return steps };
-    origins.add("spec.pre_start", &field.path, field.node.at);
+    let Some(field) = service.source_of("pre_start", "spec.pre_start", origins) else { return steps };
     for item in field.items(report).unwrap_or_default() {
         let Some(section) = item.section(keys::PRE_START, report) else { continue };
         origins.add(format!("spec.pre_start[{}]", steps.len()), &item.path, item.node.at);

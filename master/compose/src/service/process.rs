@@ -92,7 +92,7 @@ fn extra_hosts(field: &Field<'_>, report: &mut DiagnosticReport) -> Vec<String> 
         let address = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
         format!("{name}:{address}")
     };
-    if matches!(field.node.value, YamlValue::Map(_)) {
+    if field.is_map() {
         let pairs = field.pairs(report).unwrap_or_default();
         return pairs
             .iter()

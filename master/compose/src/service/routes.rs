@@ -100,7 +100,7 @@ fn only_port(item: &Field<'_>, spec: &ServiceSpec, report: &mut DiagnosticReport
 
 /// Reads `auto`, the name of a secret or config with certificate and key, or `{ certificate, key, redirect }`.
 fn tls(field: &Field<'_>, configs: &ConfigsAndSecrets, report: &mut DiagnosticReport) -> Option<RouteTls> {
-    if !matches!(field.node.value, YamlValue::Map(_)) {
+    if !field.is_map() {
         return certificate(field, configs, report);
     }
     let section = field.section(keys::ROUTE_TLS, report)?;

@@ -141,12 +141,11 @@ fn targets(
     for item in section.each("external") {
         external(&item, policy, origins, report);
     }
-    if let Some(field) = section.get("latency_p95") {
-        origins.add("spec.autoscale.targets.latency_p95", &field.path, field.node.at);
-        if let Some(latency) = field.duration(report) {
-            let value_milli = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-            policy.targets.push(MetricTarget { metric: AutoscaleMetric::LatencyP95, value_milli });
-        }
+    if let Some(field) = section.source_of("latency_p95", "spec.autoscale.targets.latency_p95", origins)
+        && let Some(latency) = field.duration(report)
+    {
+        let value_milli = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+        policy.targets.push(MetricTarget { metric: AutoscaleMetric::LatencyP95, value_milli });
     }
 }
 
@@ -231,7 +230,7 @@ fn combination(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut
 /// One value for both directions, or `{ up, down }`.
 fn tolerance(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut DiagnosticReport) {
     let Some(field) = section.get("tolerance") else { return };
-    let (up, down) = if matches!(field.node.value, YamlValue::Map(_)) {
+    let (up, down) = if field.is_map() {
         let Some(section) = field.section(keys::AUTOSCALE_TOLERANCE, report) else { return };
         let up = section.get("up").and_then(|field| read_ratio(&field, report));
         (up, section.get("down").and_then(|field| read_ratio(&field, report)))
@@ -276,7 +275,7 @@ fn rate(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<RatePolicy> {
 
 /// `off`, or `{ threshold, window }`.
 fn burst(field: &Field<'_>, policy: &mut AutoscalePolicy, report: &mut DiagnosticReport) {
-    if !matches!(field.node.value, YamlValue::Map(_)) {
+    if !field.is_map() {
         if field.choice(&[("off", ()), ("false", ())], report).is_some() {
             policy.burst.threshold_percent = 0;
         }

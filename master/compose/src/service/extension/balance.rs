@@ -11,7 +11,6 @@ use crate::{
     diagnostic::DiagnosticReport,
     field::{Field, Section},
     keys,
-    yaml::YamlValue,
 };
 
 pub fn read(field: &Field<'_>, path: &mut ServicePath, report: &mut DiagnosticReport) -> BalancePolicy {
@@ -133,7 +132,7 @@ fn prefer(section: &Section<'_>, report: &mut DiagnosticReport) -> Option<Locali
 /// `tcp`, a path, or a section.
 fn check(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<ActiveCheck> {
     let mut check = ActiveCheck::default();
-    if !matches!(field.node.value, YamlValue::Map(_)) {
+    if !field.is_map() {
         let text = field.text(report)?;
         check.path = (text != "tcp").then_some(text);
         return Some(check);
@@ -166,14 +165,11 @@ fn algorithm(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut Dia
 }
 
 fn hash_by(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<HashBy> {
-    if !matches!(field.node.value, YamlValue::Map(_)) {
+    if !field.is_map() {
         return field.choice(&[("source", HashBy::Source), ("path", HashBy::Path)], report);
     }
     let section = field.section(keys::HASH_BY, report)?;
     let header = section.text("header", report).map(HashBy::Header);
     let by = header.or_else(|| section.text("cookie", report).map(HashBy::Cookie));
-    if by.is_none() {
-        field.error(report, "expected source, path, { header: NAME } or { cookie: NAME }");
-    }
-    by
+    by.or_else(|| field.reject(report, "expected source, path, { header: NAME } or { cookie: NAME }"))
 }

@@ -8,7 +8,6 @@ use crate::{
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
     field::{Field, Section},
     keys,
-    yaml::YamlValue,
 };
 
 pub fn read(field: &Field<'_>, origins: &mut FieldOrigins, report: &mut DiagnosticReport) -> Probes {
@@ -65,7 +64,7 @@ fn test(field: &Field<'_>, section: &Section<'_>, report: &mut DiagnosticReport)
 fn http(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<ProbeTest> {
     let whole =
         |port| ProbeTest::Http { port, path: "/".to_owned(), headers: std::collections::BTreeMap::new() };
-    if !matches!(field.node.value, YamlValue::Map(_)) {
+    if !field.is_map() {
         return field.port(report).map(whole);
     }
     let section = field.section(keys::PROBE_HTTP, report)?;
@@ -80,7 +79,7 @@ fn http(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<ProbeTest> {
 
 /// A port, or `{ port, service }`.
 fn grpc(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<ProbeTest> {
-    if !matches!(field.node.value, YamlValue::Map(_)) {
+    if !field.is_map() {
         return field.port(report).map(|port| ProbeTest::Grpc { port, service: String::new() });
     }
     let section = field.section(keys::PROBE_GRPC, report)?;

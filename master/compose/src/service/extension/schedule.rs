@@ -11,7 +11,6 @@ use crate::{
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
     field::Field,
     keys,
-    yaml::YamlValue,
 };
 
 /// Reads a cron expression, or a map that contains one.
@@ -20,7 +19,7 @@ pub fn read(
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
 ) -> Option<Schedule> {
-    let schedule = if matches!(field.node.value, YamlValue::Map(_)) {
+    let schedule = if field.is_map() {
         read_section(field, origins, report)?
     } else {
         Schedule::new(field.text(report)?)
@@ -41,9 +40,7 @@ fn read_section(
         return field.reject(report, "cron is required: an expression such as \"30 2 * * *\", or @daily");
     };
     for key in ["cron", "time_zone", "starting_deadline", "keep_completed", "keep_failed"] {
-        if let Some(field) = section.get(key) {
-            origins.add(format!("spec.schedule.{key}"), &field.path, field.node.at);
-        }
+        section.source_of(key, &format!("spec.schedule.{key}"), origins);
     }
     let mut schedule = Schedule::new(line.text(report)?);
     let concurrency = [
