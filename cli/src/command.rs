@@ -14,7 +14,7 @@ pub mod stacks;
 pub mod version;
 pub mod workloads;
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use skein_compose::diagnostic::suggest;
 
@@ -226,6 +226,12 @@ pub async fn note_if_unknown(app: &App, name: &str, list_all: &str) {
         let meant = meant.map(|question| format!("; {question}")).unwrap_or_default();
         app.terminal.note(&format!("no service, instance or node is named {name}{meant}\nnext: {list_all}"));
     }
+}
+
+/// Reads `NAME=VALUE`, or a name without a value.
+fn parse_labels(labels: &[String]) -> BTreeMap<String, String> {
+    let pairs = labels.iter().map(|label| label.split_once('=').unwrap_or((label, "")));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// Runs an action on each object. A failure is reported immediately and does not stop the remaining actions.

@@ -61,7 +61,9 @@ impl GivenFiles {
     }
 }
 
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+/// # Errors
+/// When the file is unreadable or too large.
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     files::read(path, files::MAX_TEXT_BYTES)
 }
 

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
     path::{Path, PathBuf},
 };
 
@@ -21,9 +20,8 @@ use skein_proto::v1::{ComposeDialect, Service};
 
 use crate::{
     app::App,
-    compose_files::{self, ProfileArgs},
+    compose_files::{self, ProfileArgs, read_file},
     failure::Failure,
-    files,
 };
 
 /// In order of preference.
@@ -75,10 +73,6 @@ pub struct Project {
     pub allows_unset_content: bool,
     /// `--all-resources`: volumes and networks count even if no service uses them.
     pub has_all_resources: bool,
-}
-
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    files::read(path, files::MAX_TEXT_BYTES)
 }
 
 fn no_file() -> Failure {

@@ -2,7 +2,7 @@
 //!
 //! See `apply/files` for configs that belong to stacks.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::path::PathBuf;
 
 use clap_complete::ArgValueCompleter;
 use skein_common::{
@@ -11,7 +11,13 @@ use skein_common::{
 };
 use skein_proto::v1::{self, Config};
 
-use crate::{app::App, command::each, completion, failure::Failure, files};
+use crate::{
+    app::App,
+    command::{each, parse_labels},
+    completion,
+    failure::Failure,
+    files,
+};
 
 /// Manage configs (files that services mount)
 #[derive(Debug, clap::Subcommand)]
@@ -111,12 +117,7 @@ async fn create(app: &App, args: CreateArgs) -> Result<(), Failure> {
     let file = args.file.display();
     let content = files::read_argument(&app.folder, &args.file, MAX_CONFIG_BYTES as u64);
     let content = content.map_err(|error| Failure::Usage(format!("{file}: {error}")))?;
-    let labels: BTreeMap<String, String> = args
-        .label
-        .iter()
-        .map(|label| label.split_once('=').unwrap_or((label, "")))
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect();
+    let labels = parse_labels(&args.label);
     let spec = ConfigSpec { name: args.name, labels, content: content.into() };
     let made = app.api.create_config(v1::ConfigSpec::from(&spec)).await?;
     app.print_done(&made, &format!("{} created", spec.name))

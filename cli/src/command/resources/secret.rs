@@ -2,15 +2,19 @@
 //!
 //! Invariant: the content of a secret is never printed by a command or echoed while it is typed.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use clap_complete::ArgValueCompleter;
 use skein_master_state::access::MAX_SECRET_BYTES;
 
-use crate::{app::App, command::each, completion, failure::Failure, files, terminal::mode::ModeGuard};
+use crate::{
+    app::App,
+    command::{each, parse_labels},
+    completion,
+    failure::Failure,
+    files,
+    terminal::mode::ModeGuard,
+};
 
 /// Manage secrets (passwords and keys that containers read as files)
 #[derive(Debug, clap::Subcommand)]
@@ -77,12 +81,7 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
     if content.is_empty() {
         return Err(Failure::Usage(format!("{}: the content is empty, so nothing was changed", args.name)));
     }
-    let labels: BTreeMap<String, String> = args
-        .label
-        .iter()
-        .map(|label| label.split_once('=').unwrap_or((label, "")))
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect();
+    let labels = parse_labels(&args.label);
     let (secret, changed) = app.api.set_secret(&args.name, labels, content, false).await?;
     if secret.rollout_pending {
         app.terminal.print_stderr(&format!(
