@@ -32,7 +32,7 @@ use tokio::{
     time,
 };
 
-use super::{attach_gate::AttachGate, disk_guard, home_guard, hooks};
+use super::{attach_gate::AttachGate, disk_guard, home_guard, hooks, seal_guard};
 use crate::{
     configs_and_secrets::MountedFiles,
     images::puller::ImagePuller,
@@ -308,6 +308,7 @@ impl Executor {
                     disk_guard::check(directory, &engine.data_directory, assignment).await?;
                 }
                 home_guard::check(self.owner.node, assignment, *attempt).await?;
+                Box::pin(seal_guard::check(&*self.runtime, self.owner, &assignment.container)).await?;
                 let files = self
                     .files
                     .prepare_mounts(
