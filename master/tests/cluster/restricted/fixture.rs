@@ -273,6 +273,7 @@ async fn serve_volumes(mut client: AgentServiceClient<Channel>, stream_id: Strin
             let (service, stack) = (tenant.name(), tenant.stack.to_owned());
             let created_at = Some(std::time::SystemTime::now().into());
             result.backups.push(v1::VolumeBackup {
+                id: service.clone(),
                 service,
                 stack,
                 created_at,
