@@ -145,12 +145,12 @@ impl Executor {
         *self.shared.assignments.lock() = assignments.iter().cloned().collect();
     }
 
+    fn assignment_of(&self, instance: InstanceId) -> Option<Arc<Assignment>> {
+        self.shared.assignments.lock().iter().find(|one| one.instance == instance).cloned()
+    }
+
     fn options_of(&self, instance: InstanceId) -> ContainerOptions {
-        let all = self.shared.assignments.lock();
-        all.iter()
-            .find(|one| one.instance == instance)
-            .map(|one| one.container.options().clone())
-            .unwrap_or_default()
+        self.assignment_of(instance).map(|one| one.container.options().clone()).unwrap_or_default()
     }
 
     /// The running container of `name` that a sidecar joins: that of the replica with its number, or else of the first.
@@ -185,16 +185,10 @@ impl Executor {
         if assignment.exclusive_sources.is_empty() {
             return Ok(());
         }
-        let twin = with_timeout(LOOK_LIMIT, self.runtime.foreign_writers(self.owner))
-            .await?
-            .into_iter()
-            .find(|one| {
-                one.is_twin(
-                    &assignment.service_name,
-                    &assignment.exclusive_sources,
-                    &assignment.container.mounts,
-                )
-            });
+        let Assignment { service_name, exclusive_sources, container, .. } = assignment;
+        let writers = with_timeout(LOOK_LIMIT, self.runtime.foreign_writers(self.owner)).await?;
+        let twin =
+            writers.into_iter().find(|one| one.is_twin(service_name, exclusive_sources, &container.mounts));
         let Some(twin) = twin else { return Ok(()) };
         Err(RuntimeError::MissingFile(format!(
             "waiting for container {}, which can write to the same data: run docker compose down on this node",
@@ -236,13 +230,7 @@ impl Executor {
 
     /// A container also starts without its name. `project_watch` then keeps trying.
     async fn claim_name(&self, instance: InstanceId, container: &str) {
-        let name = self
-            .shared
-            .assignments
-            .lock()
-            .iter()
-            .find(|one| one.instance == instance)
-            .and_then(|one| one.container_name.clone());
+        let name = self.assignment_of(instance).and_then(|one| one.container_name.clone());
         if let Some(name) = name
             && let Err(error) =
                 with_timeout(LOOK_LIMIT, self.runtime.claim_name(self.owner, container, &name)).await
@@ -335,8 +323,7 @@ impl Executor {
             }
             EngineAction::Start { instance, container } => {
                 self.shared.gate.wait(*instance).await?;
-                let known =
-                    self.shared.assignments.lock().iter().find(|one| one.instance == *instance).cloned();
+                let known = self.assignment_of(*instance);
                 directories::wait_for(known.as_ref().map_or(&[], |one| &one.container.mounts)).await?;
                 let permit = heavy.acquire().await;
                 if self.shared.wanted.lock().as_ref().is_some_and(|wanted| !wanted.contains(instance)) {
@@ -410,12 +397,7 @@ impl Executor {
             this.shared.archiving.lock().remove(&container);
             removed
         });
-        let should_run = self
-            .shared
-            .assignments
-            .lock()
-            .iter()
-            .any(|one| one.instance == instance && one.desired == DesiredState::Run);
+        let should_run = self.assignment_of(instance).is_some_and(|one| one.desired == DesiredState::Run);
         tokio::select! {
             removed = removal => removed.map_err(|error| RuntimeError::Failed(error.to_string()))?,
             () = time::sleep(MAX_ARCHIVE_WAIT), if should_run => Ok(()),
@@ -494,14 +476,7 @@ fn to_seen_container(view: ContainerView) -> SeenContainer {
 fn config(assignment: &Assignment, attempt: u32) -> ContainerConfig {
     ContainerConfig {
         stack: assignment.stack.clone(),
-        identity: ContainerIdentity {
-            instance: assignment.instance,
-            attempt,
-            service: assignment.service,
-            service_name: assignment.service_name.clone(),
-            slot: assignment.slot,
-            generation: assignment.generation,
-        },
+        identity: ContainerIdentity::of(assignment, attempt),
         image: String::new(),
         container: ContainerSpec {
             oom_score_adj: memory_shortage::oom_score(assignment, memory_shortage::MemoryUse::default()),
