@@ -200,6 +200,10 @@ async fn finish(
         let tunnel = ssh_tunnel::address(&host.to_string(), api_address);
         masters.push(MasterAccess { name: name.clone(), public, tunnel });
     }
+    if args.source.restore_from.is_some() && app.context.is_none() {
+        // The original may still run. It has the same pin, so the login would replace its context.
+        app.context = masters.first().map(|first| format!("rebuilt-{}", first.name));
+    }
     let api = result::log_in(app, master.login_token(&args.user).await?, &masters).await?;
     let nodes = api.nodes().await?;
     for (host, machine) in machines {
