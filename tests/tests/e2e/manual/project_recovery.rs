@@ -50,6 +50,9 @@ pub async fn three_commands_rebuild_a_site_from_its_bucket() -> Result<()> {
     let set = MachineSet::new()?;
     share_files(&set)?;
     let (laptop, [a, b, c]) = over_ssh::empty_servers(&set).await?;
+    // The laptop outlives the servers, so it also serves the bucket.
+    let start = || anyhow::Ok(s3_server::start(&set.shared().join("buckets"), &laptop.address()));
+    fs::write(set.shared().join("s3-endpoint"), laptop.in_network_of(1, start)?)?;
     let machines = [laptop, a, b, c];
     follow("bucket-before.steps", &machines).await?;
     try_join_all(machines[1..].iter().map(Machine::wipe)).await?;
