@@ -53,9 +53,7 @@ use tonic::{Streaming, transport::Channel};
 
 pub(crate) use self::journal::complete_interrupted_restore;
 pub use self::staging::thaw_abandoned;
-use self::{
-    journal::RestoreJournal, moves::LeaderLink, pause::PausedContainers, queue::TaskQueues, relay::FileRelay,
-};
+use self::{journal::RestoreJournal, pause::PausedContainers, queue::TaskQueues, relay::FileRelay};
 use crate::{
     connection::{
         MasterTarget,
@@ -114,6 +112,12 @@ impl TaskFailure {
     const fn after_change(reason: String) -> Self {
         Self { reason, has_changed: true }
     }
+}
+
+/// The stream of a task, after its first message.
+struct LeaderLink<'a> {
+    outgoing: &'a mpsc::Sender<v1::ServeVolumeTaskRequest>,
+    incoming: mpsc::Receiver<v1::ServeVolumeTaskResponse>,
 }
 
 /// The state that all volume tasks share, and the paths that came with one task.

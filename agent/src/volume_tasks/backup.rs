@@ -26,12 +26,10 @@ use skein_volumes_protocol::{
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    VolumeTaskContext,
+    LeaderLink, VolumeTaskContext,
     container_command::ConsistencyCommand,
     directories::blocking,
-    home_volumes,
-    moves::LeaderLink,
-    pause,
+    home_volumes, pause,
     point::PhaseReporter,
     process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
     queue::TaskPermit,

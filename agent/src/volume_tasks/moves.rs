@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use skein_proto::v1;
 use skein_volumes_protocol::{RepositoryOperation, TransferProgress};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use super::{
-    TaskFailure, VolumeTaskContext, backup,
+    LeaderLink, TaskFailure, VolumeTaskContext, backup,
     journal::RestoreJournal,
     process::{self, VolumeProcessEvent},
     queue::TaskPermit,
@@ -19,12 +19,6 @@ use super::{
 };
 
 const DISCONNECTED: &str = "the leader has closed the connection";
-
-/// The stream of a task, after its first message.
-pub(super) struct LeaderLink<'a> {
-    pub(super) outgoing: &'a mpsc::Sender<v1::ServeVolumeTaskRequest>,
-    pub(super) incoming: mpsc::Receiver<v1::ServeVolumeTaskResponse>,
-}
 
 pub(super) async fn send(
     node: &VolumeTaskContext,

@@ -5,7 +5,7 @@
 use skein_proto::v1::{self, BackupPhase};
 use tokio::time::{Instant, timeout_at};
 
-use super::{moves::LeaderLink, process::VolumeProcessInput};
+use super::{LeaderLink, process::VolumeProcessInput};
 
 pub(super) struct PhaseReporter<'a, 'b> {
     /// `None` = the leader expects no reports.
