@@ -57,8 +57,9 @@ fn copies_and_drills_load_and_need_level_8() {
     ];
     let update =
         |effect| CommandKind::VolumeTask(VolumeUpdate { effects: vec![effect], ..VolumeUpdate::default() });
-    let expected: Vec<_> =
-        effects.into_iter().chain(drilled).map(|one| Command::by(Actor::User, update(one))).collect();
+    let resume = CommandKind::Recovery(crate::command::RecoveryCommand::ResumeBackups);
+    let kinds = effects.into_iter().chain(drilled).map(update).chain([resume]);
+    let expected: Vec<_> = kinds.map(|kind| Command::by(Actor::User, kind)).collect();
     assert!(expected.iter().all(|command| required_level(command) == FeatureLevel::EIGHTH));
     let bytes = golden("copy_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));

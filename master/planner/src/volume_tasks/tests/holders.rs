@@ -233,5 +233,5 @@ fn an_upload_follows_each_backup_and_its_failure_delays_none() {
 
     assert!(end(&mut leader, 904, VolumeWork::Upload, TaskStep::Writing));
     let planner = leader.planner();
-    assert!(planner.blocker(&planner.new_task(VolumeTaskId::from_random(905), backup, node)).is_none());
+    assert_eq!(planner.blocker(&planner.new_task(VolumeTaskId::from_random(905), backup, node)), None);
 }
