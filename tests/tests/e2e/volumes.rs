@@ -204,5 +204,7 @@ pub async fn two_services_on_two_nodes_agree_after_a_restore() -> Result<()> {
         })
     })
     .await?;
+    cluster.skein(&["stack", "rm", "shop"]).await?;
+    cluster.no_containers(LIMIT).await?;
     cluster.finish(&[]).await
 }

@@ -231,6 +231,10 @@ fn an_upload_follows_each_backup_and_its_failure_delays_none() {
     leader.commit(leader.planner().enter(&slow, TaskStep::Succeeded, Vec::new()));
     assert_eq!(copies(&leader), before);
 
+    // The hourly replication would also delay a backup.
+    for task in Vec::from_iter(leader.planner().tasks.active().cloned()) {
+        leader.commit(leader.planner().enter(&task, TaskStep::Succeeded, Vec::new()));
+    }
     assert!(end(&mut leader, 904, VolumeWork::Upload, TaskStep::Writing));
     let planner = leader.planner();
     assert_eq!(planner.blocker(&planner.new_task(VolumeTaskId::from_random(905), backup, node)), None);
