@@ -121,7 +121,7 @@ impl VolumePlanner {
         if let VolumeWork::Restore(restore) = &task.work {
             self.other_primary(&task).map_or_else(|| self.check_restore(&task, restore), Err)?;
         }
-        Ok(self.enter(&task, TaskStep::Queued, Vec::new()))
+        Ok(self.enter(&task, TaskStep::Queued))
     }
 
     /// Handles an agent's response to the task in this version. A lost connection is not a response: `next` retries.
@@ -131,7 +131,11 @@ impl VolumePlanner {
         let (snapshots, mut warnings, moved_aside) = match (result, &task.work, task.step) {
             (_, VolumeWork::Copy(_), TaskStep::Deleting) => return Some(self.finish_copy(task)),
             (StepResult::Replicated(holders), ..) => {
-                return Some(self.enter(task, TaskStep::Succeeded, vec![VolumeEffect::Replicated(holders)]));
+                return Some(self.enter_with(
+                    task,
+                    TaskStep::Succeeded,
+                    vec![VolumeEffect::Replicated(holders)],
+                ));
             }
             (StepResult::Done { snapshots, warnings, moved_aside }, ..) => (snapshots, warnings, moved_aside),
             (StepResult::Failed { reason, unchanged }, ..) => {
@@ -151,27 +155,19 @@ impl VolumePlanner {
                 self.continue_backup(task, (*service, *slot), *fresh_start, &snapshots)
             }
             (VolumeWork::Restore(restore), _) => self.continue_restore(task, restore, &snapshots),
-            (VolumeWork::Copy(_), TaskStep::Opening) => self.enter(task, TaskStep::Saving, Vec::new()),
+            (VolumeWork::Copy(_), TaskStep::Opening) => self.enter(task, TaskStep::Saving),
             (VolumeWork::Copy(copy), TaskStep::Saving) => {
                 let snapshot = snapshots.first().map(|saved| saved.id.clone()).unwrap_or_default();
                 let work = VolumeWork::Copy(CopyWork { snapshot, ..copy.clone() });
-                self.enter(
-                    &VolumeTask { work, node: copy.to, ..VolumeTask::clone(task) },
-                    TaskStep::Writing,
-                    Vec::new(),
-                )
+                self.enter(&VolumeTask { work, node: copy.to, ..VolumeTask::clone(task) }, TaskStep::Writing)
             }
             // The node that has just responded is the most likely to be reachable.
-            (VolumeWork::Copy(_), _) => self.enter(task, TaskStep::Deleting, Vec::new()),
+            (VolumeWork::Copy(_), _) => self.enter(task, TaskStep::Deleting),
             (VolumeWork::Prune { .. }, _) if self.is_in_cluster() && !snapshots.is_empty() => {
                 let problem = shortened(&replication::early_deletion(&snapshots));
-                self.enter(
-                    &VolumeTask { problem, ..VolumeTask::clone(task) },
-                    TaskStep::Succeeded,
-                    Vec::new(),
-                )
+                self.enter(&VolumeTask { problem, ..VolumeTask::clone(task) }, TaskStep::Succeeded)
             }
-            _ => self.enter(task, TaskStep::Succeeded, Vec::new()),
+            _ => self.enter(task, TaskStep::Succeeded),
         };
         if let (VolumeWork::Restore(restore), TaskStep::Writing) = (&task.work, task.step) {
             warnings.extend(coverage::omissions(&self.state, restore, task.node));
@@ -225,9 +221,9 @@ impl VolumePlanner {
             (TaskStep::Writing, VolumeWork::Move(work)) if !self.calls.contains(&task.id) => {
                 Some(self.restart_move(task, work, "the last pass was interrupted repeatedly"))
             }
-            (TaskStep::Stopping, _) => Some(self.enter(task, TaskStep::Saving, Vec::new())),
+            (TaskStep::Stopping, _) => Some(self.enter(task, TaskStep::Saving)),
             (TaskStep::Starting, work) => {
-                self.is_ready(work.replica()?).then(|| self.enter(task, TaskStep::Loading, Vec::new()))
+                self.is_ready(work.replica()?).then(|| self.enter(task, TaskStep::Loading))
             }
             _ if self.calls.contains(&task.id) || !self.agents.contains(&task.node) => None,
             _ if task.attempts >= ATTEMPTS => {
@@ -328,20 +324,21 @@ impl VolumePlanner {
         if self.awaits_holders(task) {
             return None;
         }
-        Some(match &task.work {
-            _ if needs_upload(task) => self.enter(task, TaskStep::Saving, Vec::new()),
-            VolumeWork::Backup { service, slot, .. } => self.start_backup(task, (*service, *slot)),
-            VolumeWork::Restore(restore) => self.continue_restore(task, restore, &[]),
-            VolumeWork::Extract { .. } | VolumeWork::Replicate | VolumeWork::Upload => {
-                self.enter(task, TaskStep::Writing, Vec::new())
+        let step = match &task.work {
+            _ if needs_upload(task) => TaskStep::Saving,
+            VolumeWork::Backup { service, slot, .. } => {
+                return Some(self.start_backup(task, (*service, *slot)));
             }
-            VolumeWork::Copy(_) => self.enter(task, TaskStep::Opening, Vec::new()),
-            VolumeWork::Move(_) => self.enter(task, TaskStep::Copying, Vec::new()),
+            VolumeWork::Restore(restore) => return Some(self.continue_restore(task, restore, &[])),
+            VolumeWork::Extract { .. } | VolumeWork::Replicate | VolumeWork::Upload => TaskStep::Writing,
+            VolumeWork::Copy(_) => TaskStep::Opening,
+            VolumeWork::Move(_) => TaskStep::Copying,
             VolumeWork::Prune { .. } | VolumeWork::PruneOutside { .. } | VolumeWork::Forget { .. } => {
-                self.enter(task, TaskStep::Deleting, Vec::new())
+                TaskStep::Deleting
             }
-            VolumeWork::Verify => self.enter(task, TaskStep::Verifying, Vec::new()),
-        })
+            VolumeWork::Verify => TaskStep::Verifying,
+        };
+        Some(self.enter(task, step))
     }
 
     fn fail(&self, task: &VolumeTask, reason: &str) -> Transition {
@@ -359,11 +356,8 @@ impl VolumePlanner {
             (VolumeWork::Backup { .. }, _)
                 if outcome == TaskStep::Canceled && self.cancellation_of(task).is_some() =>
             {
-                Vec::from_iter(
-                    self.held_by(task)
-                        .into_iter()
-                        .map(|held| change(held, VolumeChange::Release { home: None })),
-                )
+                let release = |held| change(held, VolumeChange::Release { home: None });
+                self.held_by(task).into_iter().map(release).collect()
             }
             (VolumeWork::Backup { service, slot, .. }, _) => self.end_backup(
                 task,
@@ -382,7 +376,7 @@ impl VolumePlanner {
                 self.resume_on_source(task, work, unchanged)
             }
             (VolumeWork::Copy(copy), TaskStep::Writing) if outcome == TaskStep::Failed => {
-                return self.enter(&VolumeTask { node: copy.from, ..failed }, TaskStep::Deleting, Vec::new());
+                return self.enter(&VolumeTask { node: copy.from, ..failed }, TaskStep::Deleting);
             }
             (VolumeWork::Copy(_), TaskStep::Deleting) => return self.finish_copy(task),
             _ => Vec::new(),
@@ -390,16 +384,12 @@ impl VolumePlanner {
         effects.retain(
             |one| !matches!(one, VolumeEffect::Replica(one) if self.state.service(one.service).is_none()),
         );
-        self.enter(&failed, outcome, effects)
+        self.enter_with(&failed, outcome, effects)
     }
 
     /// The outcome does not depend on whether the uploaded content was deleted, because a prune also deletes it.
     fn finish_copy(&self, task: &VolumeTask) -> Transition {
-        self.enter(
-            task,
-            if task.problem.is_empty() { TaskStep::Succeeded } else { TaskStep::Failed },
-            Vec::new(),
-        )
+        self.enter(task, if task.problem.is_empty() { TaskStep::Succeeded } else { TaskStep::Failed })
     }
 
     fn new_task(&self, id: VolumeTaskId, work: VolumeWork, node: NodeId) -> VolumeTask {
@@ -434,7 +424,11 @@ impl VolumePlanner {
         }
     }
 
-    fn enter(&self, task: &VolumeTask, step: TaskStep, effects: Vec<VolumeEffect>) -> Transition {
+    fn enter(&self, task: &VolumeTask, step: TaskStep) -> Transition {
+        self.enter_with(task, step, Vec::new())
+    }
+
+    fn enter_with(&self, task: &VolumeTask, step: TaskStep, effects: Vec<VolumeEffect>) -> Transition {
         let calls_agent = step.needs_agent() && self.agents.contains(&task.node);
         let (attempts, deadline) = (u32::from(calls_agent), self.now + self.limit(task, step));
         Transition {

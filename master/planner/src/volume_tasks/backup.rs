@@ -47,7 +47,7 @@ impl VolumePlanner {
         }
         // A restore may have moved the replica while the task was queued.
         match self.state.volumes().content_node(service, slot) {
-            Some(node) => self.enter(&VolumeTask { node, ..task.clone() }, TaskStep::Opening, Vec::new()),
+            Some(node) => self.enter(&VolumeTask { node, ..task.clone() }, TaskStep::Opening),
             None => self.fail(task, &format!("{name} has no volumes on any node")),
         }
     }
@@ -74,7 +74,7 @@ impl VolumePlanner {
             return self.fail(task, &reason);
         }
         if self.policy(replica.0).is_none_or(|policy| policy.method != BackupMethod::Stop) {
-            return self.enter(task, TaskStep::Saving, Vec::new());
+            return self.enter(task, TaskStep::Saving);
         }
         if self.state.recovery().is_some() {
             return self
@@ -116,7 +116,7 @@ impl VolumePlanner {
             return self.fail(task, &reason);
         }
         let stop = |replica| change(replica, VolumeChange::Stop { cause: StopCause::Backup });
-        self.enter(task, TaskStep::Stopping, replicas.into_iter().map(stop).collect())
+        self.enter_with(task, TaskStep::Stopping, replicas.into_iter().map(stop).collect())
     }
 
     /// The origins that the volumes of an opened backup must have on its node, by name.
@@ -193,10 +193,10 @@ impl VolumePlanner {
         });
         let omission = omission.or_else(|| self.ignored_volume(task, replica, saved?));
         let Some(problem) = omission.as_deref().map(shortened) else {
-            return self.enter(task, TaskStep::Succeeded, effects);
+            return self.enter_with(task, TaskStep::Succeeded, effects);
         };
         effects.push(change(replica, VolumeChange::BackupFailed { reason: problem.clone() }));
-        self.enter(&VolumeTask { problem, ..task.clone() }, TaskStep::Failed, effects)
+        self.enter_with(&VolumeTask { problem, ..task.clone() }, TaskStep::Failed, effects)
     }
 
     /// An agent before version 0.8 ignores the anonymous volumes of a request.

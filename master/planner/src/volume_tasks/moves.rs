@@ -103,12 +103,12 @@ impl VolumePlanner {
             |replica: &_| change(*replica, VolumeChange::Stop { cause: StopCause::Move { node: task.node } });
         let effects = work.replicas.iter().map(stop).collect();
         let work = VolumeWork::Move(work);
-        self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Stopping, effects)
+        self.enter_with(&VolumeTask { work, ..task.clone() }, TaskStep::Stopping, effects)
     }
 
     pub(super) fn start_last_pass(&self, task: &VolumeTask, work: &MoveWork) -> Transition {
         let work = VolumeWork::Move(MoveWork { stopped_at: self.state.time(), ..work.clone() });
-        self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Writing, Vec::new())
+        self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Writing)
     }
 
     fn switch(
@@ -144,7 +144,7 @@ impl VolumePlanner {
         }
         let effects = self.resume_on_source(task, work, false);
         let work = VolumeWork::Move(MoveWork { restarts: work.restarts + 1, ..self.with_pause(task, work) });
-        self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Copying, effects)
+        self.enter_with(&VolumeTask { work, ..task.clone() }, TaskStep::Copying, effects)
     }
 
     /// `unchanged` = the destination is known not to have completed its copy.

@@ -108,6 +108,6 @@ impl VolumePlanner {
         };
         let task =
             self.new_task(id, VolumeWork::Restore(work), self.state.volumes().content_node(service, slot)?);
-        Some(self.enter(&task, TaskStep::Starting, Vec::new()))
+        Some(self.enter(&task, TaskStep::Starting))
     }
 }

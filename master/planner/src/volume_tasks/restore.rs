@@ -322,7 +322,7 @@ impl VolumePlanner {
         let replica = (restore.service, restore.slot);
         let Some(backup) = &restore.backup else {
             return match task.step {
-                TaskStep::Queued => self.enter(task, TaskStep::Opening, Vec::new()),
+                TaskStep::Queued => self.enter(task, TaskStep::Opening),
                 _ => self
                     .choose_latest(task, restore, snapshots)
                     .unwrap_or_else(|reason| self.fail(task, &reason)),
@@ -335,14 +335,18 @@ impl VolumePlanner {
             TaskStep::Copying => {
                 let dismiss = VolumeEffect::RestoreDismissed { service: replica.0, slot: replica.1 };
                 let is_whole = !self.state.volumes().lacks_data(replica.0, replica.1);
-                return self.enter(task, TaskStep::Succeeded, Vec::from_iter(is_whole.then_some(dismiss)));
+                return self.enter_with(
+                    task,
+                    TaskStep::Succeeded,
+                    Vec::from_iter(is_whole.then_some(dismiss)),
+                );
             }
-            TaskStep::Opening => return self.enter(task, TaskStep::Queued, Vec::new()),
-            TaskStep::Saving => return self.enter(task, TaskStep::Loading, Vec::new()),
+            TaskStep::Opening => return self.enter(task, TaskStep::Queued),
+            TaskStep::Saving => return self.enter(task, TaskStep::Loading),
             TaskStep::Stopping if backup.volumes.is_empty() => {
                 (TaskStep::Starting, self.release(task, restore))
             }
-            TaskStep::Stopping => return self.enter(task, TaskStep::Writing, Vec::new()),
+            TaskStep::Stopping => return self.enter(task, TaskStep::Writing),
             TaskStep::Writing => (TaskStep::Succeeded, self.release(task, restore)),
             _ => {
                 (TaskStep::Succeeded, vec![change(replica, VolumeChange::Loaded { problem: String::new() })])
@@ -358,7 +362,7 @@ impl VolumePlanner {
         let resumed = BTreeSet::from_iter(released.chain([replica]).filter(|_| restore.path.is_empty()));
         let how = Succession::Restore { at: backup.created_at, is_foreign: backup.is_foreign };
         effects.extend(resumed.into_iter().filter_map(|one| self.record_succession(one, task.node, how)));
-        self.enter(task, step, effects)
+        self.enter_with(task, step, effects)
     }
 
     /// The copy on a node is now in the repository, so the task starts over as the restore of a backup.
@@ -369,7 +373,7 @@ impl VolumePlanner {
         {
             (source.id, source.copy) = (saved.map(|one| one.id.clone()).unwrap_or_default(), None);
         }
-        self.enter(&next, TaskStep::Queued, Vec::new())
+        self.enter(&next, TaskStep::Queued)
     }
 
     /// The backup that the state records may be missing, for example after the repository's location has changed.
@@ -396,7 +400,7 @@ impl VolumePlanner {
         check_failover(state, &work, task.node)?;
         let needs_survey = !unclaimed_host_paths(state, &work, task.node).is_empty();
         let step = if needs_survey { TaskStep::Opening } else { TaskStep::Queued };
-        Ok(self.enter(&VolumeTask { work: VolumeWork::Restore(work), ..task.clone() }, step, Vec::new()))
+        Ok(self.enter(&VolumeTask { work: VolumeWork::Restore(work), ..task.clone() }, step))
     }
 
     fn start_restore(&self, task: &VolumeTask, restore: &RestoreWork, backup: &BackupSource) -> Transition {
@@ -409,14 +413,14 @@ impl VolumePlanner {
             && self.state.volumes().stopped_for(service, slot).is_none()
         {
             let step = if restore.saves_first { TaskStep::Saving } else { TaskStep::Loading };
-            return self.enter(task, step, Vec::new());
+            return self.enter(task, step);
         }
         let is_held = self
             .replicas_of(task)
             .into_iter()
             .any(|(id, slot)| self.state.volumes().stopped_for(id, slot).is_some());
         if task.step == TaskStep::Queued && !restore.path.is_empty() && !is_held {
-            return self.enter(task, TaskStep::Copying, Vec::new());
+            return self.enter(task, TaskStep::Copying);
         }
         let stop = |replica| {
             let volumes =
@@ -427,7 +431,7 @@ impl VolumePlanner {
                 VolumeChange::Stop { cause: StopCause::Restore { backup, volumes, node, lost, problem } },
             )
         };
-        self.enter(task, TaskStep::Stopping, self.replicas_of(task).into_iter().map(stop).collect())
+        self.enter_with(task, TaskStep::Stopping, self.replicas_of(task).into_iter().map(stop).collect())
     }
 
     /// A sharer stays stopped if it has further volumes that are elsewhere or incomplete, or its own dump to load.

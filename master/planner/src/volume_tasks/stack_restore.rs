@@ -215,11 +215,7 @@ impl VolumePlanner {
         let task = self.new_task(id, VolumeWork::Restore(work.clone()), node);
         self.check_restore(&task, &work)?;
         let needs_survey = !unclaimed_host_paths(&self.state, &work, node).is_empty();
-        Ok(StepStart::Run(self.enter(
-            &task,
-            if needs_survey { TaskStep::Opening } else { TaskStep::Queued },
-            Vec::new(),
-        )))
+        Ok(StepStart::Run(self.enter(&task, if needs_survey { TaskStep::Opening } else { TaskStep::Queued })))
     }
 
     /// A step that stops services, or starts them if `runs`.

@@ -37,7 +37,7 @@ impl VolumePlanner {
             let checked = self.check_conversion(mirror, &work);
             let task = VolumeTask { target, stack, ..self.new_task(id, VolumeWork::Move(work), node) };
             (!is_changing).then(|| match checked {
-                Ok(()) => self.enter(&task, TaskStep::Queued, Vec::new()),
+                Ok(()) => self.enter(&task, TaskStep::Queued),
                 Err(reason) => self.fail(&task, &reason),
             })
         })

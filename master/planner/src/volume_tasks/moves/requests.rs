@@ -153,7 +153,7 @@ impl VolumePlanner {
         self.check_not_restoring(&work.replicas, None)?;
         let (target, stack) = (target.to_owned(), service.spec.stack().to_owned());
         let task = VolumeTask { target, stack, ..self.new_task(id, VolumeWork::Move(work), to) };
-        Ok(StepStart::Run(self.enter(&task, TaskStep::Queued, Vec::new())))
+        Ok(StepStart::Run(self.enter(&task, TaskStep::Queued)))
     }
 
     pub(in crate::volume_tasks) fn start_drain_step(&self, drain: NodeDrain) -> Result<StepStart, String> {

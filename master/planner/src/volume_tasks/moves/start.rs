@@ -46,9 +46,9 @@ impl VolumePlanner {
             VolumeWork::Move(work) if !work.awaited.is_empty() => {
                 let successors = Some(self.live_instances(&work.awaited).map(|one| one.id).collect());
                 let work = VolumeWork::Move(MoveWork { successors, ..work.clone() });
-                self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Starting, effects)
+                self.enter_with(&VolumeTask { work, ..task.clone() }, TaskStep::Starting, effects)
             }
-            _ => self.enter(task, TaskStep::Succeeded, effects),
+            _ => self.enter_with(task, TaskStep::Succeeded, effects),
         }
     }
 
@@ -58,7 +58,7 @@ impl VolumePlanner {
         work: &MoveWork,
     ) -> Option<Transition> {
         let Some(unready) = self.first_unready(&work.awaited) else {
-            return Some(self.enter(task, TaskStep::Succeeded, Vec::new()));
+            return Some(self.enter(task, TaskStep::Succeeded));
         };
         let (to, lost) = (self.state.node_name(task.node), self.absent_node(&[task.node]));
         let has_waited = lost.is_some() || task.deadline + PLACED_WITHIN <= self.now + READY_WITHIN;
@@ -70,7 +70,7 @@ impl VolumePlanner {
             let problem =
                 shortened(&lost.unwrap_or_else(|| format!("nothing has started on {to}, where {unready}")));
             let work = VolumeWork::Move(MoveWork { successors: None, ..self.with_pause(task, work) });
-            return Some(self.enter(
+            return Some(self.enter_with(
                 &VolumeTask { work, problem, ..task.clone() },
                 TaskStep::Failed,
                 effects,

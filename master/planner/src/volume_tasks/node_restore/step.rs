@@ -69,7 +69,7 @@ impl VolumePlanner {
         self.check_restore(&task, &work)?;
         let needs_survey = !unclaimed_host_paths(state, &work, node).is_empty();
         let first = if needs_survey { TaskStep::Opening } else { TaskStep::Queued };
-        Ok(StepStart::Run(self.enter(&task, first, Vec::new())))
+        Ok(StepStart::Run(self.enter(&task, first)))
     }
 
     /// Fails for a replica that has continued without its backup, as after a failover or the removal of its node. Only

@@ -209,7 +209,7 @@ fn an_upload_follows_each_backup_and_its_failure_delays_none() {
         leader.0.pass(second);
         let planner = leader.planner();
         let task = planner.new_task(VolumeTaskId::from_random(number), work, node);
-        leader.commit(planner.enter(&task, step, Vec::new()));
+        leader.commit(planner.enter(&task, step));
         leader.planner().due_upload().is_some()
     };
     let db = leader.deploy(nightly("db", "data"));
@@ -228,12 +228,12 @@ fn an_upload_follows_each_backup_and_its_failure_delays_none() {
     let before = copies(&leader);
     end(&mut leader, 907, VolumeWork::Upload, TaskStep::Succeeded);
     leader.0.pass(second);
-    leader.commit(leader.planner().enter(&slow, TaskStep::Succeeded, Vec::new()));
+    leader.commit(leader.planner().enter(&slow, TaskStep::Succeeded));
     assert_eq!(copies(&leader), before);
 
     // The hourly replication would also delay a backup.
     for task in Vec::from_iter(leader.planner().tasks.active().cloned()) {
-        leader.commit(leader.planner().enter(&task, TaskStep::Succeeded, Vec::new()));
+        leader.commit(leader.planner().enter(&task, TaskStep::Succeeded));
     }
     assert!(end(&mut leader, 904, VolumeWork::Upload, TaskStep::Writing));
     let planner = leader.planner();
