@@ -24,7 +24,6 @@ use skein_master_state::{
     command::LivenessChange,
     state::{DataKind, Service},
     status::RunState,
-    storage::volume_tasks::RestoreWork,
 };
 
 use crate::{
@@ -34,7 +33,7 @@ use crate::{
     orchestrator::dry_run::DryRun,
     start_checks::StartSurvey,
     volume_backups::protection::{BackupGap, backup_copies, protection_on, replica_named},
-    volume_tasks::sharers,
+    volume_tasks::{sharers, whole_restore},
 };
 
 type ReplicaKey = (ServiceId, Slot);
@@ -335,15 +334,7 @@ fn restores(run: &DryRun, lost: NodeId) -> BTreeMap<ReplicaKey, Result<(), Strin
         });
         if let Some((target, own)) = target.as_ref().ok().zip(state.service(service)) {
             let volumes = state.volumes().volume_names(own, slot);
-            let work = RestoreWork {
-                service,
-                slot,
-                backup: None,
-                volumes,
-                path: String::new(),
-                lost: Some(lost),
-                saves_first: false,
-            };
+            let work = whole_restore((service, slot), None, volumes, Some(lost));
             // A sharer with a volume of its own still waits for that one.
             let is_covered = |(other, slot): &ReplicaKey| {
                 let names = state.service(*other).map(|other| state.volumes().volume_names(other, *slot));

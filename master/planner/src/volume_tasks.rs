@@ -44,7 +44,10 @@ use skein_master_state::{
     storage::{
         backup_holders::BackupHolders,
         volume_backups::{VolumeChange, VolumeCommand},
-        volume_tasks::{CopyWork, TaskStep, VolumeEffect, VolumeTask, VolumeTasks, VolumeUpdate, VolumeWork},
+        volume_tasks::{
+            BackupSource, CopyWork, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeTasks,
+            VolumeUpdate, VolumeWork,
+        },
     },
 };
 
@@ -484,6 +487,16 @@ fn needs_upload(task: &VolumeTask) -> bool {
 /// An agent runs one of these at a time.
 const fn replaces_volumes(task: &VolumeTask) -> bool {
     is_restore(task) || matches!(task.work, VolumeWork::Move(_))
+}
+
+/// A restore of everything that saves nothing first. `lost` is the node whose loss has caused it.
+pub(crate) const fn whole_restore(
+    (service, slot): ReplicaKey,
+    backup: Option<BackupSource>,
+    volumes: Vec<String>,
+    lost: Option<NodeId>,
+) -> RestoreWork {
+    RestoreWork { service, slot, backup, volumes, path: String::new(), lost, saves_first: false }
 }
 
 /// An effect on the backup record of a replica.

@@ -6,10 +6,10 @@
 use skein_common::VolumeTaskId;
 use skein_master_state::storage::{
     volume_backups::{StopCause, VolumeChange},
-    volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
+    volume_tasks::{BackupSource, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
 };
 
-use super::{ReplicaKey, Transition, VolumePlanner, change};
+use super::{ReplicaKey, Transition, VolumePlanner, change, whole_restore};
 
 const UNKNOWN_OUTCOME: &str = "the cluster state was saved during the restore, so its outcome is unknown";
 
@@ -73,15 +73,7 @@ impl VolumePlanner {
             ..Default::default()
         });
         let has_data = !volumes.is_empty();
-        let work = VolumeWork::Restore(RestoreWork {
-            service,
-            slot,
-            backup,
-            volumes,
-            path: String::new(),
-            lost,
-            saves_first: false,
-        });
+        let work = VolumeWork::Restore(whole_restore((service, slot), backup, volumes, lost));
         let task = VolumeTask { step: TaskStep::Stopping, ..self.new_task(id, work, node) };
         let may_have_written =
             has_data && self.held_by(&task).into_iter().all(|one| self.running_in(one).next().is_none());
@@ -97,15 +89,7 @@ impl VolumePlanner {
         }
         let unread = self.state.volumes().backups_of(service, slot).unread?;
         let backup = Some(BackupSource { id: unread, ..Default::default() });
-        let work = RestoreWork {
-            service,
-            slot,
-            backup,
-            volumes: Vec::new(),
-            path: String::new(),
-            lost: None,
-            saves_first: false,
-        };
+        let work = whole_restore((service, slot), backup, Vec::new(), None);
         let task =
             self.new_task(id, VolumeWork::Restore(work), self.state.volumes().content_node(service, slot)?);
         Some(self.enter(&task, TaskStep::Starting))

@@ -9,13 +9,13 @@ use skein_master_state::{
     state::Service,
     storage::{
         volume_backups::VolumeChange,
-        volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
+        volume_tasks::{TaskStep, VolumeTask, VolumeWork},
     },
 };
 
 use super::{
     ReplicaKey, Transition, VolumePlanner, change, holders::write_targets, is_restore, replaces_volumes,
-    sharers, shortened, upload::may_upload,
+    sharers, shortened, upload::may_upload, whole_restore,
 };
 use crate::{node_loss::lost_replicas, volume_backups::due};
 
@@ -91,15 +91,7 @@ impl VolumePlanner {
             let (service, slot) = (lost.service, lost.slot);
             self.check_not_restoring(&[(service, slot)], None).ok()?;
             let volumes = self.state.volumes().volume_names(self.state.service(service)?, slot);
-            let work = RestoreWork {
-                service,
-                slot,
-                backup: None,
-                volumes,
-                path: String::new(),
-                lost: Some(lost.origin),
-                saves_first: false,
-            };
+            let work = whole_restore((service, slot), None, volumes, Some(lost.origin));
             // The scheduler reserves capacity for a restore only once it has stopped its replica.
             let is_starting = |node| {
                 self.tasks

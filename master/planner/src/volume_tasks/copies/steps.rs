@@ -14,13 +14,15 @@ use skein_master_state::{
         copies::{CopyStep, Drill, DrillOutcome, StackDrills},
         operations::{Operation, OperationKind, OperationState, OperationStep, StepWork},
         volume_backups::VolumeChange,
-        volume_tasks::{BackupSource, RestoreWork, VolumeEffect, VolumeWork},
+        volume_tasks::{BackupSource, VolumeEffect, VolumeWork},
     },
     workloads::deployments::{DeployStack, DeploymentInfo, DeploymentOutcome},
 };
 
 use super::{MONITOR, data::backs_up};
-use crate::volume_tasks::{ReplicaKey, Transition, VolumePlanner, change, operations::StepStart, shortened};
+use crate::volume_tasks::{
+    ReplicaKey, Transition, VolumePlanner, change, operations::StepStart, shortened, whole_restore,
+};
 
 /// A migration of real data can take hours.
 const DEPLOYED_WITHIN: Duration = Duration::from_hours(6);
@@ -162,8 +164,7 @@ impl VolumePlanner {
             return Err(format!("the volume {foreign} does not belong to the copy"));
         }
         backup.volumes = saved;
-        let (backup, path) = (Some(backup), String::new());
-        let work = RestoreWork { service, slot, backup, volumes, path, lost: None, saves_first: false };
+        let work = whole_restore((service, slot), Some(backup), volumes, None);
         self.submit(id, VolumeWork::Restore(work), node).map(StepStart::Run)
     }
 
