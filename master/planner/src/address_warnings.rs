@@ -6,13 +6,11 @@ use skein_master_state::ClusterState;
 /// Warns if the spec asks for the addresses of clients in vain. `skein doctor` covers the default.
 #[must_use]
 pub fn address_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
-    hidden_clients(state, spec).into_iter().collect()
-}
-
-fn hidden_clients(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
-    let service = state.service_by_name(&spec.name).filter(|_| spec.balance.keep_client_address.is_some())?;
-    let cause = service.client_address_warning()?;
-    Some(format!("spec.balance.keep_client_address: has no effect, because {cause}"))
+    let service = state.service_by_name(&spec.name).filter(|_| spec.balance.keep_client_address.is_some());
+    let cause = service.and_then(|one| one.client_address_warning());
+    Vec::from_iter(
+        cause.map(|cause| format!("spec.balance.keep_client_address: has no effect, because {cause}")),
+    )
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@
 mod dependencies;
 mod draft;
 pub mod dry_run;
-mod handovers;
 mod history;
 mod image_pulls;
 mod job;
@@ -41,6 +40,7 @@ use skein_master_state::{
     FeatureLevel,
     command::Plan,
     state::{ClusterState, Hold, Service, Wait},
+    workloads::handovers::HandoverStep,
 };
 
 pub(crate) use self::rebalance::upkeep::stranded_by_load;
@@ -141,7 +141,7 @@ fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
         Some(Hold::Stopped(stop)) => return stopped::advance(draft, service, stop.phase),
         _ => {}
     }
-    handovers::advance(draft, service);
+    advance_handovers(draft, service);
     draft.assign_address(service);
     scheduled_jobs::advance(draft, service);
     pre_start::advance(draft, service);
@@ -175,6 +175,24 @@ fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
         rollout::advance(draft, &mut slots);
     }
     history::trim(draft, &slots);
+}
+
+/// Completes the handovers to a service once all its instances have been ready for `monitor`. A container without a
+/// health check is ready before it can serve, and a faulty one before it exits.
+///
+/// Until then, the planner neither updates, scales down nor deletes the service that still serves its routes and ports.
+fn advance_handovers(draft: &mut PlanDraft<'_>, service: &Service) {
+    let state = draft.state;
+    if state.handovers_to(service.id).next().is_none()
+        || readiness::for_deployment(state, service).obstacle.is_some()
+    {
+        return;
+    }
+    match readiness::ready_since(state, service).map(|since| since + service.spec.update.monitoring_period())
+    {
+        Some(until) if until > draft.now => draft.wake(until),
+        _ => draft.complete_handovers(HandoverStep { service: service.id, generation: service.generation }),
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 //! See `comparison` for the test, and `orchestrator::rollout_outcome` for the failure action.
 
 mod comparison;
-mod late_rollback;
 #[cfg(any(test, feature = "testing"))]
 pub mod model;
 
@@ -17,12 +16,16 @@ use skein_common::{
     instance::Instance,
     metric::load::{LoadReport, ResultCounts},
     service::{
-        Generation,
+        FailureAction, Generation,
         rollout::Rollout,
         traffic::{RequestTally, TRAFFIC_WATCH, TrafficJudgment, TrafficVerdict},
     },
 };
-use skein_master_state::{ClusterState, FeatureLevel, command::TrafficStep, state::Service};
+use skein_master_state::{
+    ClusterState, FeatureLevel,
+    command::TrafficStep,
+    state::{Service, completions::may_be_one_shot},
+};
 
 use self::comparison::{TrafficSample, VersionComparison};
 
@@ -129,7 +132,7 @@ impl TrafficHistory {
             (is_open && (may_pass || sample.new.failed > 0)).then(|| comparison.judge())?.filter(is_news)?
         };
         let reopens =
-            judgment.verdict == TrafficVerdict::Failed && late_rollback::is_safe(state, service, rollout);
+            judgment.verdict == TrafficVerdict::Failed && allows_late_rollback(state, service, rollout);
         Some(TrafficStep { service: service.id, since: rollout.since, judgment, reopens })
     }
 
@@ -232,6 +235,33 @@ fn lacks_dependency(state: &ClusterState, service: &Service, now: Timestamp) -> 
         let mut live = state.instances_of(one.id).filter(|one| one.is_live()).peekable();
         live.peek().is_some() && !live.any(|one| has_warmed_up(one, now))
     })
+}
+
+/// Whether a release may still be rolled back after it has succeeded. That must never give the previous version data
+/// that the release may have changed.
+fn allows_late_rollback(state: &ClusterState, service: &Service, rollout: &Rollout) -> bool {
+    let spec = &service.spec;
+    let mut volumes = state.instances_of(service.id).flat_map(|one| &one.observed.volumes);
+    let stack = state.services_of_stack(spec.stack());
+    let mut with_runs = stack.flat_map(|one| state.runs_of(one.id).chain([one]));
+    spec.update.failure_action == FailureAction::Rollback
+        // Otherwise a user who may not run the previous version could request it through the failure action.
+        && service.user_revision <= rollout.since
+        && spec.pre_start.is_empty()
+        && spec.kept_writes().next().is_none()
+        && volumes.all(|volume| !volume.anonymous || spec.is_disposable(&volume.target))
+        && !with_runs.any(|one| may_have_migrated(state, one, rollout))
+}
+
+/// Whether the service has run a job, a command or a `pre_start` step with the release, or shortly before it.
+fn may_have_migrated(state: &ClusterState, service: &Service, rollout: &Rollout) -> bool {
+    let spec = &service.spec;
+    let is_scheduled = spec.schedule.is_some() || (service.owner.is_some() && service.purpose.is_none());
+    let is_recent = |at| at + TRAFFIC_WATCH >= rollout.started_at;
+    let has_finished = may_be_one_shot(spec)
+        && state.instances_of(service.id).any(|one| one.has_completed() && is_recent(one.created_at));
+    let has_steps = spec.mode.is_job() || !spec.pre_start.is_empty();
+    !is_scheduled && (has_finished || (has_steps && is_recent(service.updated_at)))
 }
 
 #[cfg(test)]
