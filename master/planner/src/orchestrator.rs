@@ -154,17 +154,13 @@ fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
         return;
     }
     stalled::give_up(draft, service);
-    for instance in draft
-        .state
-        .volumes()
-        .mirrors()
-        .take(1)
-        .flat_map(|_| draft.state.instances_of(service.id))
-        .collect::<Vec<_>>()
-    {
-        crate::mirrors::eviction(draft.state, instance)
-            .into_iter()
-            .for_each(|reason| draft.evict(instance, reason));
+    let state = draft.state;
+    if state.volumes().mirrors().next().is_some() {
+        for instance in state.instances_of(service.id) {
+            if let Some(reason) = crate::mirrors::eviction(state, instance) {
+                draft.evict(instance, reason);
+            }
+        }
     }
     let mut slots = ServiceSlots::of(draft, service);
     if service.spec.mode.is_job() {
