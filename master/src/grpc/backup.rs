@@ -18,10 +18,10 @@ use tokio::{
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{forward_to_leader::on_leader, read},
 };
 use crate::{
@@ -52,10 +52,7 @@ type BackupChunk = Result<v1::SaveBackupResponse, Status>;
 impl BackupService for Api {
     type SaveBackupStream = ReceiverStream<BackupChunk>;
 
-    async fn save_backup(
-        &self,
-        request: Request<v1::SaveBackupRequest>,
-    ) -> RpcResult<Self::SaveBackupStream> {
+    async fn save_backup(&self, request: Call<v1::SaveBackupRequest>) -> RpcResult<Self::SaveBackupStream> {
         let permit = self.backup_senders.0.clone().try_acquire_owned();
         let permit = permit.map_err(|_| CallError::TooMany { what: "backups", limit: AT_ONCE })?;
         let state = read::state(&self.store, request.into_inner().consistency).await?;
@@ -71,7 +68,7 @@ impl BackupService for Api {
 
     async fn get_backup_key(
         &self,
-        request: Request<v1::GetBackupKeyRequest>,
+        request: Call<v1::GetBackupKeyRequest>,
     ) -> RpcResult<v1::GetBackupKeyResponse> {
         let v1::GetBackupKeyRequest { salt, cluster_key: id } = request.into_inner();
         if salt.parse::<Digest>().is_err() {
@@ -86,7 +83,7 @@ impl BackupService for Api {
 
     async fn list_backups(
         &self,
-        request: Request<v1::ListBackupsRequest>,
+        request: Call<v1::ListBackupsRequest>,
     ) -> RpcResult<v1::ListBackupsResponse> {
         if request.get_ref().consistency() != v1::Consistency::Stale {
             on_leader!(self, BackupServiceClient::list_backups(&request));
@@ -111,21 +108,21 @@ impl BackupService for Api {
 
     async fn get_recovery(
         &self,
-        request: Request<v1::GetRecoveryRequest>,
+        request: Call<v1::GetRecoveryRequest>,
     ) -> RpcResult<v1::GetRecoveryResponse> {
         self.show_recovery(&request).await
     }
 
     async fn finish_recovery(
         &self,
-        request: Request<v1::FinishRecoveryRequest>,
+        request: Call<v1::FinishRecoveryRequest>,
     ) -> RpcResult<v1::FinishRecoveryResponse> {
         self.end_recovery(&request).await
     }
 
     async fn confirm_tokens(
         &self,
-        _: Request<v1::ConfirmTokensRequest>,
+        _: Call<v1::ConfirmTokensRequest>,
     ) -> RpcResult<v1::ConfirmTokensResponse> {
         Ok(Response::new(v1::ConfirmTokensResponse { confirmed: self.end_token_suspension().await? }))
     }

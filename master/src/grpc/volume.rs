@@ -26,12 +26,12 @@ use skein_proto::v1::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
 pub(super) use self::list::drill_status;
 use self::replica::{authorize_replicas, replica, resolve_target};
 use super::{
-    Api, RpcResult,
+    Api, Call, RpcResult,
     request::{
         forward_to_leader::{ServedBy, forwarded_stream_error, on_leader},
         read,
@@ -84,7 +84,7 @@ impl VolumeService for Api {
 
     async fn list_volumes(
         &self,
-        request: Request<v1::ListVolumesRequest>,
+        request: Call<v1::ListVolumesRequest>,
     ) -> RpcResult<v1::ListVolumesResponse> {
         let leader = on_leader!(self, VolumeServiceClient::list_volumes(&request));
         let state = self.linearizable_state().await?;
@@ -93,7 +93,7 @@ impl VolumeService for Api {
 
     async fn remove_volume(
         &self,
-        request: Request<v1::RemoveVolumeRequest>,
+        request: Call<v1::RemoveVolumeRequest>,
     ) -> RpcResult<v1::RemoveVolumeResponse> {
         let leader = on_leader!(self, VolumeServiceClient::remove_volume(&request));
         let v1::RemoveVolumeRequest { node, name, all_copies, accept_data_loss } = request.into_inner();
@@ -114,23 +114,20 @@ impl VolumeService for Api {
         Ok(Response::new(v1::RemoveVolumeResponse {}))
     }
 
-    async fn copy_volume(
-        &self,
-        request: Request<v1::CopyVolumeRequest>,
-    ) -> RpcResult<Self::CopyVolumeStream> {
+    async fn copy_volume(&self, request: Call<v1::CopyVolumeRequest>) -> RpcResult<Self::CopyVolumeStream> {
         stream_from_leader!(self, request, copy_volume, copy::copy)
     }
 
     async fn move_volumes(
         &self,
-        request: Request<v1::MoveVolumesRequest>,
+        request: Call<v1::MoveVolumesRequest>,
     ) -> RpcResult<Self::MoveVolumesStream> {
         stream_from_leader!(self, request, move_volumes, operations::move_volumes)
     }
 
     async fn promote_volume(
         &self,
-        request: Request<v1::PromoteVolumeRequest>,
+        request: Call<v1::PromoteVolumeRequest>,
     ) -> RpcResult<v1::PromoteVolumeResponse> {
         let v1::PromoteVolumeRequest { name, accept_data_loss } = request.into_inner();
         required(&[("name", &name)])?;
@@ -156,7 +153,7 @@ impl VolumeService for Api {
 
     async fn survey_storage(
         &self,
-        request: Request<v1::SurveyStorageRequest>,
+        request: Call<v1::SurveyStorageRequest>,
     ) -> RpcResult<v1::SurveyStorageResponse> {
         current_call::record(|details| details.is_preparatory = true);
         let leader = on_leader!(self, VolumeServiceClient::survey_storage(&request));
@@ -165,7 +162,7 @@ impl VolumeService for Api {
 
     async fn locate_project(
         &self,
-        request: Request<v1::LocateProjectRequest>,
+        request: Call<v1::LocateProjectRequest>,
     ) -> RpcResult<v1::LocateProjectResponse> {
         current_call::record(|details| details.is_preparatory = true);
         let leader = on_leader!(self, VolumeServiceClient::locate_project(&request));
@@ -175,14 +172,14 @@ impl VolumeService for Api {
 
     async fn create_volume_backup(
         &self,
-        request: Request<v1::CreateVolumeBackupRequest>,
+        request: Call<v1::CreateVolumeBackupRequest>,
     ) -> RpcResult<Self::CreateVolumeBackupStream> {
         stream_from_leader!(self, request, create_volume_backup, backup::back_up)
     }
 
     async fn list_volume_backups(
         &self,
-        request: Request<v1::ListVolumeBackupsRequest>,
+        request: Call<v1::ListVolumeBackupsRequest>,
     ) -> RpcResult<v1::ListVolumeBackupsResponse> {
         let leader = on_leader!(self, VolumeServiceClient::list_volume_backups(&request));
         let state = self.linearizable_state().await?;
@@ -191,14 +188,14 @@ impl VolumeService for Api {
 
     async fn restore_volume_backup(
         &self,
-        request: Request<v1::RestoreVolumeBackupRequest>,
+        request: Call<v1::RestoreVolumeBackupRequest>,
     ) -> RpcResult<Self::RestoreVolumeBackupStream> {
         stream_from_leader!(self, request, restore_volume_backup, restore::restore)
     }
 
     async fn release_volumes(
         &self,
-        request: Request<v1::ReleaseVolumesRequest>,
+        request: Call<v1::ReleaseVolumesRequest>,
     ) -> RpcResult<v1::ReleaseVolumesResponse> {
         let leader = on_leader!(self, VolumeServiceClient::release_volumes(&request));
         let name = request.into_inner().replica;
@@ -216,7 +213,7 @@ impl VolumeService for Api {
 
     async fn list_volume_tasks(
         &self,
-        request: Request<v1::ListVolumeTasksRequest>,
+        request: Call<v1::ListVolumeTasksRequest>,
     ) -> RpcResult<v1::ListVolumeTasksResponse> {
         let leader = on_leader!(self, VolumeServiceClient::list_volume_tasks(&request));
         Ok(Response::new(tasks::list(&leader.volumes)))
@@ -224,7 +221,7 @@ impl VolumeService for Api {
 
     async fn cancel_volume_task(
         &self,
-        request: Request<v1::CancelVolumeTaskRequest>,
+        request: Call<v1::CancelVolumeTaskRequest>,
     ) -> RpcResult<v1::CancelVolumeTaskResponse> {
         let leader = on_leader!(self, VolumeServiceClient::cancel_volume_task(&request));
         Ok(Response::new(tasks::cancel(&leader.volumes, request.into_inner().id).await?))
@@ -232,14 +229,14 @@ impl VolumeService for Api {
 
     async fn forget_volume_backups(
         &self,
-        request: Request<v1::ForgetVolumeBackupsRequest>,
+        request: Call<v1::ForgetVolumeBackupsRequest>,
     ) -> RpcResult<Self::ForgetVolumeBackupsStream> {
         stream_from_leader!(self, request, forget_volume_backups, forget::forget)
     }
 
     async fn verify_volume_backups(
         &self,
-        request: Request<v1::VerifyVolumeBackupsRequest>,
+        request: Call<v1::VerifyVolumeBackupsRequest>,
     ) -> RpcResult<Self::VerifyVolumeBackupsStream> {
         stream_from_leader!(self, request, verify_volume_backups, backup::verify)
     }

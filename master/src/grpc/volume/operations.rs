@@ -27,7 +27,7 @@ use skein_master_state::{
 use skein_proto::v1::{
     self, operation_service_client::OperationServiceClient, operation_service_server::OperationService,
 };
-use tonic::{Request, Response};
+use tonic::Response;
 
 pub(super) use self::moves::move_volumes;
 use self::view::{current, current_or_preview, describe, visible};
@@ -35,7 +35,7 @@ use super::{invalid, replica::deployer, required};
 use crate::{
     current_call,
     grpc::{
-        Api, RpcResult,
+        Api, Call, RpcResult,
         request::{
             forward_to_leader::on_leader,
             write::{RequestValidator, WriteOptions, fingerprint},
@@ -49,7 +49,7 @@ use crate::{
 impl OperationService for Api {
     async fn restore_node(
         &self,
-        request: Request<v1::RestoreNodeRequest>,
+        request: Call<v1::RestoreNodeRequest>,
     ) -> RpcResult<v1::RestoreNodeResponse> {
         // Before forwarding, because an older leader could not explain what is missing.
         if deployer().is_some() {
@@ -60,7 +60,7 @@ impl OperationService for Api {
         Ok(Response::new(node_restore::restore_node(&leader.volumes, &state, request.into_inner()).await?))
     }
 
-    async fn move_data(&self, request: Request<v1::MoveDataRequest>) -> RpcResult<v1::MoveDataResponse> {
+    async fn move_data(&self, request: Call<v1::MoveDataRequest>) -> RpcResult<v1::MoveDataResponse> {
         let leader = on_leader!(self, OperationServiceClient::move_data(&request));
         let state = self.present_state().await?;
         let operation = moves::move_data(&leader.volumes, &state, request.into_inner()).await?;
@@ -68,7 +68,7 @@ impl OperationService for Api {
         Ok(Response::new(v1::MoveDataResponse { operation: Some(operation) }))
     }
 
-    async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> RpcResult<v1::DrainNodeResponse> {
+    async fn drain_node(&self, request: Call<v1::DrainNodeRequest>) -> RpcResult<v1::DrainNodeResponse> {
         let leader = on_leader!(self, OperationServiceClient::drain_node(&request));
         let state = self.present_state().await?;
         let request = request.into_inner();
@@ -88,10 +88,7 @@ impl OperationService for Api {
         Ok(Response::new(v1::DrainNodeResponse { operation: Some(operation) }))
     }
 
-    async fn retire_node(
-        &self,
-        request: Request<v1::RetireNodeRequest>,
-    ) -> RpcResult<v1::RetireNodeResponse> {
+    async fn retire_node(&self, request: Call<v1::RetireNodeRequest>) -> RpcResult<v1::RetireNodeResponse> {
         self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;
         let leader = on_leader!(self, OperationServiceClient::retire_node(&request));
         let (state, members) = (self.present_state().await?, self.store.status().members);
@@ -101,10 +98,7 @@ impl OperationService for Api {
         Ok(Response::new(v1::RetireNodeResponse { operation: Some(operation) }))
     }
 
-    async fn clone_stack(
-        &self,
-        request: Request<v1::CloneStackRequest>,
-    ) -> RpcResult<v1::CloneStackResponse> {
+    async fn clone_stack(&self, request: Call<v1::CloneStackRequest>) -> RpcResult<v1::CloneStackResponse> {
         self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;
         let leader = on_leader!(self, OperationServiceClient::clone_stack(&request));
         let state = self.present_state().await?;
@@ -113,7 +107,7 @@ impl OperationService for Api {
 
     async fn back_up_stack(
         &self,
-        request: Request<v1::BackUpStackRequest>,
+        request: Call<v1::BackUpStackRequest>,
     ) -> RpcResult<v1::BackUpStackResponse> {
         self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;
         let leader = on_leader!(self, OperationServiceClient::back_up_stack(&request));
@@ -123,7 +117,7 @@ impl OperationService for Api {
 
     async fn list_stack_backups(
         &self,
-        request: Request<v1::ListStackBackupsRequest>,
+        request: Call<v1::ListStackBackupsRequest>,
     ) -> RpcResult<v1::ListStackBackupsResponse> {
         let leader = on_leader!(self, OperationServiceClient::list_stack_backups(&request));
         let state = self.present_state().await?;
@@ -132,7 +126,7 @@ impl OperationService for Api {
 
     async fn restore_stack(
         &self,
-        request: Request<v1::RestoreStackRequest>,
+        request: Call<v1::RestoreStackRequest>,
     ) -> RpcResult<v1::RestoreStackResponse> {
         self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;
         let leader = on_leader!(self, OperationServiceClient::restore_stack(&request));
@@ -142,7 +136,7 @@ impl OperationService for Api {
 
     async fn get_operation(
         &self,
-        request: Request<v1::GetOperationRequest>,
+        request: Call<v1::GetOperationRequest>,
     ) -> RpcResult<v1::GetOperationResponse> {
         let leader = on_leader!(self, OperationServiceClient::get_operation(&request));
         let id = find(&*self.present_state().await?, request.into_inner().id)?;
@@ -151,7 +145,7 @@ impl OperationService for Api {
 
     async fn list_operations(
         &self,
-        request: Request<v1::ListOperationsRequest>,
+        request: Call<v1::ListOperationsRequest>,
     ) -> RpcResult<v1::ListOperationsResponse> {
         let leader = on_leader!(self, OperationServiceClient::list_operations(&request));
         let planner = leader.volumes.planner();
@@ -164,7 +158,7 @@ impl OperationService for Api {
 
     async fn cancel_operation(
         &self,
-        request: Request<v1::CancelOperationRequest>,
+        request: Call<v1::CancelOperationRequest>,
     ) -> RpcResult<v1::CancelOperationResponse> {
         let leader = on_leader!(self, OperationServiceClient::cancel_operation(&request));
         let id = find(&*self.present_state().await?, request.into_inner().id)?;
