@@ -359,8 +359,7 @@ impl VolumePlanner {
             (VolumeWork::Backup { .. }, _)
                 if outcome == TaskStep::Canceled && self.cancellation_of(task).is_some() =>
             {
-                let release = |held| change(held, VolumeChange::Release { home: None });
-                self.held_by(task).into_iter().map(release).collect()
+                self.release_held(task)
             }
             (VolumeWork::Backup { service, slot, .. }, _) => self.end_backup(
                 task,

@@ -91,6 +91,14 @@ impl ServiceProgress {
     fn because(self, state: ProgressState, cause: &'static str, message: String) -> Self {
         Self { state, cause, message, ..self }
     }
+
+    fn failed(self, message: String) -> Self {
+        self.because(ProgressState::Failed, "InstancesFailed", message)
+    }
+
+    fn superseded(self, message: String) -> Self {
+        self.because(ProgressState::Superseded, "Superseded", message)
+    }
 }
 
 fn of_pruned(
@@ -105,11 +113,7 @@ fn of_pruned(
     };
     let summary = summary::summary(state, service, &readiness::readiness(state, service));
     if let Some(message) = overdue_stop(state, deployment, service, now) {
-        return ServiceProgress::done(id, name, summary).because(
-            ProgressState::Failed,
-            "InstancesFailed",
-            message,
-        );
+        return ServiceProgress::done(id, name, summary).failed(message);
     }
     let is_held = state.is_held_for_handover(id) || state.recovery().is_some();
     if !is_held && has_only_remains(state, deployment, service, now) {
@@ -151,16 +155,12 @@ fn of_declared(
                 .and_then(|job| job.job.as_ref())
                 .is_none_or(|run| run.phase == JobPhase::Completed);
         let message = format!("{name} has been removed");
-        return if has_expired {
-            gone
-        } else {
-            gone.because(ProgressState::Superseded, "Superseded", message)
-        };
+        return if has_expired { gone } else { gone.superseded(message) };
     };
     let readiness = readiness::for_deployment(state, service);
     let done = ServiceProgress::done(id, name, summary::summary(state, service, &readiness));
     if service.stop().is_some_and(|stop| stop.since > deployment.revision) {
-        return done.because(ProgressState::Superseded, "Superseded", format!("{name} has been stopped"));
+        return done.superseded(format!("{name} has been stopped"));
     }
     let rollout = service.rollout.as_ref();
     if service.generation != deployed.generation {
@@ -173,7 +173,7 @@ fn of_declared(
         }
         if !service.spec.is_restart_of(&deployed.spec) {
             let message = format!("{name} has been changed to generation {}", service.generation);
-            return done.because(ProgressState::Superseded, "Superseded", message);
+            return done.superseded(message);
         }
     }
     // The rollout has completed, but the deployment still waits for other services.
@@ -181,17 +181,17 @@ fn of_declared(
         && deployed.change != ServiceChange::Unchanged
         && service.spec.update.failure_action != FailureAction::Continue
     {
-        return done.because(ProgressState::Failed, "InstancesFailed", judgment.to_string());
+        return done.failed(judgment.to_string());
     }
     if let Some(message) = port_conflict(state, service) {
         return if now.since(deployment.created_at) < PORT_FREED_WITHIN {
             done.because(ProgressState::Converging, ObstacleCause::InstancesNotReady.name(), message)
         } else {
-            done.because(ProgressState::Failed, "InstancesFailed", message)
+            done.failed(message)
         };
     }
     if let Some(message) = overdue_stop(state, deployment, service, now) {
-        return done.because(ProgressState::Failed, "InstancesFailed", message);
+        return done.failed(message);
     }
     let startup_period = readiness::startup_period(state, service, &readiness);
     let done = ServiceProgress { startup_period, ..done };
@@ -274,27 +274,27 @@ fn of_obstacle(
         Cause::WaitingForDependencies => ProgressState::Waiting,
         _ if state.is_held_for_handover(service.id) => ProgressState::Waiting,
         Cause::InstancesNotReady if let Some(message) = known_failure(state, service) => {
-            return done.because(ProgressState::Failed, "InstancesFailed", message);
+            return done.failed(message);
         }
         // Without a rollout, nothing else applies the deadline.
         Cause::InstancesNotReady if has_missed_deadline(state, deployment, service, now) => {
             let seconds = service.spec.update.progress_deadline.as_secs();
             let message = format!("no instance became ready for {seconds} s; {message}");
-            return done.because(ProgressState::Failed, "InstancesFailed", message);
+            return done.failed(message);
         }
         Cause::JobRunning
             if has_missed_deadline(state, deployment, service, now)
                 && let Some(message) =
                     wait_for_lost_node(state, service).or_else(|| unplaced_job(state, service, now)) =>
         {
-            return done.because(ProgressState::Failed, "InstancesFailed", message);
+            return done.failed(message);
         }
         Cause::RollingOut
             if has_missed_deadline(state, deployment, service, now - configured_waits(&service.spec))
                 && let Some(message) = tolerated_failure(state, service)
                     .or_else(|| wait_for_unavailable_node(state, service)) =>
         {
-            return done.because(ProgressState::Failed, "InstancesFailed", message);
+            return done.failed(message);
         }
         Cause::Deleting
         | Cause::PreStartRunning

@@ -245,10 +245,13 @@ impl VolumePlanner {
         &self,
         task: &VolumeTask,
         replica: ReplicaKey,
-        outcome: VolumeChange,
+        end: VolumeChange,
     ) -> Vec<VolumeEffect> {
-        let released =
-            self.held_by(task).into_iter().map(|held| change(held, VolumeChange::Release { home: None }));
-        released.chain([change(replica, outcome)]).collect()
+        self.release_held(task).into_iter().chain([change(replica, end)]).collect()
+    }
+
+    pub(super) fn release_held(&self, task: &VolumeTask) -> Vec<VolumeEffect> {
+        let release = |held| change(held, VolumeChange::Release { home: None });
+        self.held_by(task).into_iter().map(release).collect()
     }
 }

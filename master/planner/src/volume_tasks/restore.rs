@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use skein_common::{NodeId, instance::Slot, service::BackupMethod};
+use skein_common::{NodeId, ServiceId, VolumeTaskId, instance::Slot, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
     state::{
@@ -26,6 +26,7 @@ use super::{
         check_failover, check_move, check_read_only, check_replaceable, has_arrived, needs_own_restore,
         unclaimed_host_paths,
     },
+    operations::StepStart,
     restore_points::{self, Succession},
 };
 use crate::data_placement::keeps_replicas_together;
@@ -196,9 +197,7 @@ impl VolumePlanner {
             let release = change((service, slot), VolumeChange::Release { home: None });
             // A failed load can leave an empty database, which counts as new if it is dismissed while it lacks data.
             // Volumes hold either their previous data or the backup.
-            let is_dump =
-                self.policy(service).is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }));
-            if is_dump { [dismiss, release] } else { [release, dismiss] }
+            if self.loads_dumps(service) { [dismiss, release] } else { [release, dismiss] }
         });
         Ok(self.record(effects.collect()))
     }
@@ -267,11 +266,7 @@ impl VolumePlanner {
                 "a single path cannot be restored from a dump, or unless {node} has the complete volumes of {name}"
             ));
         }
-        if is_dump
-            && !self
-                .policy(restore.service)
-                .is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }))
-        {
+        if is_dump && !self.loads_dumps(restore.service) {
             return Err(format!(
                 "this backup is the output of a dump command, but the service of {name} has no command to load it: \
                  set dump and load in x-skein.backup"
@@ -310,6 +305,27 @@ impl VolumePlanner {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Starts the restore of an operation's step.
+    pub(super) fn run_restore(
+        &self,
+        id: VolumeTaskId,
+        work: &RestoreWork,
+        node: NodeId,
+    ) -> Result<StepStart, String> {
+        let task = self.new_task(id, VolumeWork::Restore(work.clone()), node);
+        self.check_restore(&task, work)?;
+        Ok(StepStart::Run(self.enter(&task, self.first_step(work, node))))
+    }
+
+    fn first_step(&self, work: &RestoreWork, node: NodeId) -> TaskStep {
+        let needs_survey = !unclaimed_host_paths(&self.state, work, node).is_empty();
+        if needs_survey { TaskStep::Opening } else { TaskStep::Queued }
+    }
+
+    fn loads_dumps(&self, service: ServiceId) -> bool {
+        self.policy(service).is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }))
     }
 
     /// The transition after the current step has completed.
@@ -398,8 +414,7 @@ impl VolumePlanner {
         let volumes = target_volumes(state, service, restore.slot, latest)?;
         let work = RestoreWork { backup: Some(latest.source()), volumes, ..restore.clone() };
         check_failover(state, &work, task.node)?;
-        let needs_survey = !unclaimed_host_paths(state, &work, task.node).is_empty();
-        let step = if needs_survey { TaskStep::Opening } else { TaskStep::Queued };
+        let step = self.first_step(&work, task.node);
         Ok(self.enter(&VolumeTask { work: VolumeWork::Restore(work), ..task.clone() }, step))
     }
 

@@ -11,14 +11,13 @@ use skein_master_state::{
     state::{Service, volumes::is_host_path_name},
     storage::{
         operations::{Operation, OperationKind, OperationState, OperationStep, Replacement, StepWork},
-        volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeWork},
+        volume_tasks::{RestoreWork, VolumeEffect},
     },
 };
 
 use super::{
     OperationKey, VolumePlanner,
     catalog::Snapshot,
-    coverage::unclaimed_host_paths,
     node_restore::explain,
     operations::StepStart,
     restore::corresponding_path,
@@ -212,10 +211,7 @@ impl VolumePlanner {
         let Some((work, node)) = self.replacement(caller, work)? else {
             return Ok(StepStart::Skip { reason: "it does not exist".to_owned(), effects: Vec::new() });
         };
-        let task = self.new_task(id, VolumeWork::Restore(work.clone()), node);
-        self.check_restore(&task, &work)?;
-        let needs_survey = !unclaimed_host_paths(&self.state, &work, node).is_empty();
-        Ok(StepStart::Run(self.enter(&task, if needs_survey { TaskStep::Opening } else { TaskStep::Queued })))
+        self.run_restore(id, &work, node)
     }
 
     /// A step that stops services, or starts them if `runs`.

@@ -9,7 +9,7 @@ use skein_common::{NodeId, VolumeTaskId, access::Caller, node::Liveness};
 use skein_master_state::storage::{
     operations::{NodeRestore, OperationStep},
     volume_backups::VolumeChange,
-    volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeTask, VolumeWork},
+    volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeTask},
 };
 
 use super::{descends_from_backup, explain, has_saved_data, needed_data};
@@ -19,9 +19,7 @@ use crate::{
     volume_tasks::{
         REBOOT, ReplicaKey, VolumePlanner,
         catalog::Snapshot,
-        change,
-        coverage::unclaimed_host_paths,
-        is_restore,
+        change, is_restore,
         operations::StepStart,
         restore_points::Succession,
         restore_request::{Replica, RestoreRequest, check_node},
@@ -65,11 +63,7 @@ impl VolumePlanner {
         let Some(work) = self.remaining_work(restore, caller, &replica, backup, node)? else {
             return Ok(resume_on_shared_data(self, &replica, backup, node));
         };
-        let task = self.new_task(id, VolumeWork::Restore(work.clone()), node);
-        self.check_restore(&task, &work)?;
-        let needs_survey = !unclaimed_host_paths(state, &work, node).is_empty();
-        let first = if needs_survey { TaskStep::Opening } else { TaskStep::Queued };
-        Ok(StepStart::Run(self.enter(&task, first)))
+        self.run_restore(id, &work, node)
     }
 
     /// Fails for a replica that has continued without its backup, as after a failover or the removal of its node. Only
