@@ -154,9 +154,9 @@ impl VolumePlanner {
         let mut next = match (&task.work, task.step) {
             (VolumeWork::Move(work), _) => self.continue_move(task, work)?,
             (_, TaskStep::Saving) if needs_upload(task) => self.use_upload(task, snapshots.first()),
-            (VolumeWork::Backup { service, slot, fresh_start, .. }, _) => {
-                self.continue_backup(task, (*service, *slot), *fresh_start, &snapshots)
-            }
+            (VolumeWork::Backup { service, slot, fresh_start, .. }, _) => self
+                .continue_backup(task, (*service, *slot), *fresh_start, &snapshots)
+                .unwrap_or_else(|reason| self.fail(task, &reason)),
             (VolumeWork::Restore(restore), _) => self.continue_restore(task, restore, &snapshots),
             (VolumeWork::Copy(_), TaskStep::Opening) => self.enter(task, TaskStep::Saving),
             (VolumeWork::Copy(copy), TaskStep::Saving) => {

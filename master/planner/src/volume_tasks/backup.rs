@@ -58,27 +58,25 @@ impl VolumePlanner {
         replica: ReplicaKey,
         fresh_start: bool,
         snapshots: &[Snapshot],
-    ) -> Transition {
+    ) -> Result<Transition, String> {
         if task.step == TaskStep::Saving {
-            return self.finish_backup(task, replica, snapshots.first());
+            return Ok(self.finish_backup(task, replica, snapshots.first()));
         }
         if let Some(reason) = unrestored(&self.state, replica, snapshots).filter(|_| !fresh_start) {
-            return self.fail(task, &reason);
+            return Err(reason);
         }
         if self.state.may_share_backups() && !fresh_start {
-            let reason = format!(
+            return Err(format!(
                 "this cluster was rebuilt, and the original may still use these backups. If it is gone, run skein volume \
                  backup {} --fresh-start; in a rehearsal, set another volume_backups.location",
                 task.target
-            );
-            return self.fail(task, &reason);
+            ));
         }
         if self.policy(replica.0).is_none_or(|policy| policy.method != BackupMethod::Stop) {
-            return self.enter(task, TaskStep::Saving);
+            return Ok(self.enter(task, TaskStep::Saving));
         }
         if self.state.recovery().is_some() {
-            return self
-                .fail(task, "no replica is stopped during a recovery: run skein recovery finish first");
+            return Err("no replica is stopped during a recovery: run skein recovery finish first".to_owned());
         }
         let replicas = self.replicas_of(task);
         let mut instances = replicas.iter().flat_map(|(id, slot)| self.state.instances_in(*id, *slot));
@@ -86,8 +84,7 @@ impl VolumePlanner {
             instances.find(|one| one.is_live() && one.observed.reported_cause == Some(InstanceCause::Paused))
         {
             let name = self.state.instance_name(one);
-            return self
-                .fail(task, &format!("{name} is paused, and a stop would resume it: unpause it first"));
+            return Err(format!("{name} is paused, and a stop would resume it: unpause it first"));
         }
         let unstoppable = replicas.iter().find_map(|(id, slot)| {
             let (service, known) = (self.state.service(*id)?, self.state.volumes().backups_of(*id, *slot));
@@ -95,12 +92,9 @@ impl VolumePlanner {
                 .then_some(&service.spec.name)
         });
         if let Some(name) = unstoppable {
-            return self.fail(
-                task,
-                &format!(
-                    "{name} also uses its volumes, and cannot be stopped now: retry when it has finished"
-                ),
-            );
+            return Err(format!(
+                "{name} also uses its volumes, and cannot be stopped now: retry when it has finished"
+            ));
         }
         let stranded = replicas.iter().find_map(|(id, slot)| {
             let (service, node) = (self.state.service(*id)?, self.state.node(task.node)?);
@@ -109,14 +103,13 @@ impl VolumePlanner {
         });
         if let Some(name) = stranded {
             let node = self.state.node_name(task.node);
-            let reason = format!(
+            return Err(format!(
                 "{name} is not stopped, because it could not start again on {node}, which is paused, drained, \
                  degraded or excluded by its constraints: see skein node ls, or stop the service before the backup"
-            );
-            return self.fail(task, &reason);
+            ));
         }
         let stop = |replica| change(replica, VolumeChange::Stop { cause: StopCause::Backup });
-        self.enter_with(task, TaskStep::Stopping, replicas.into_iter().map(stop).collect())
+        Ok(self.enter_with(task, TaskStep::Stopping, replicas.into_iter().map(stop).collect()))
     }
 
     /// The origins that the volumes of an opened backup must have on its node, by name.

@@ -98,11 +98,8 @@ impl VolumePlanner {
             return is_next.then(|| self.finish_copy_operation(operation, keeps_failed))?;
         }
         let abandoned = || {
-            is_next
-                .then(|| {
-                    self.reason_to_abandon(operation, step).or_else(|| self.reason_to_abandon_copy(operation))
-                })
-                .flatten()
+            is_next.then_some(())?;
+            self.reason_to_abandon(operation, step).or_else(|| self.reason_to_abandon_copy(operation))
         };
         let cancellation = match operation.kind {
             OperationKind::RestoreStack => self.restore_cancellation(operation, position),

@@ -103,16 +103,11 @@ pub(super) fn corresponding_path(
 ) -> Option<String> {
     let source =
         state.service_by_name(&backup.service).filter(|one| one.spec.stack() != service.spec.stack())?;
-    let origin = source
-        .spec
-        .data_mounts()
-        .find(|one| HostPath::new(&backup.stack, one.source.as_ref()).name == name)?;
+    let mut mounts = source.spec.data_mounts();
+    let origin = mounts.find(|one| HostPath::new(&backup.stack, one.source.as_ref()).name == name)?;
     let own = service.spec.data_mounts().find(|one| one.target == origin.target)?;
-    let path = state
-        .volumes()
-        .host_paths(service)
-        .into_iter()
-        .find(|one| one.path.as_os_str() == own.source.as_str())?;
+    let mut paths = state.volumes().host_paths(service).into_iter();
+    let path = paths.find(|one| one.path.as_os_str() == own.source.as_str())?;
     let mut theirs =
         state.services_of_stack(&backup.stack).flat_map(|one| one.spec.data_mounts()).chain([origin]);
     (!theirs.any(|mount| path.overlaps(&mount.source))).then_some(path.name)
@@ -161,20 +156,14 @@ pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> V
     };
     let mut found = Vec::new();
     for service in state.services().filter(|service| service.spec.has_local_volumes() || overlaps(service)) {
-        let mounts = |slot| {
-            overlaps(service)
-                || state
-                    .volumes()
-                    .volume_names(service, slot)
-                    .iter()
-                    .any(|name| restore.volumes.contains(name))
-        };
-        let slots = state.volumes().known_slots(service.id).into_iter();
-        found.extend(
-            slots
-                .filter(|slot| is_affected(service.id, *slot) && mounts(*slot))
-                .map(|slot| (service.id, slot)),
-        );
+        for slot in state.volumes().known_slots(service.id) {
+            let is_written = |name: &String| restore.volumes.contains(name);
+            if is_affected(service.id, slot)
+                && (overlaps(service) || state.volumes().volume_names(service, slot).iter().any(is_written))
+            {
+                found.push((service.id, slot));
+            }
+        }
     }
     found.retain(|other| *other != (restore.service, restore.slot));
     found
@@ -258,8 +247,9 @@ impl VolumePlanner {
         self.check_adoption(task, restore)?;
         self.check_level(restore, task.node)?;
         let (name, node) = (&task.target, self.state.node_name(task.node));
-        let known = self.state.volumes().backups_of(restore.service, restore.slot);
-        let moves = self.state.volumes().content_node(restore.service, restore.slot) != Some(task.node);
+        let (volumes, service) = (self.state.volumes(), self.state.service(restore.service));
+        let known = volumes.backups_of(restore.service, restore.slot);
+        let moves = volumes.content_node(restore.service, restore.slot) != Some(task.node);
         let is_dump = restore.backup.as_ref().is_some_and(|backup| backup.volumes.is_empty());
         if !restore.path.is_empty() && (moves || is_dump || known.lacks_data()) {
             return Err(format!(
@@ -272,15 +262,12 @@ impl VolumePlanner {
                  set dump and load in x-skein.backup"
             ));
         }
-        if is_dump && self.state.service(restore.service).is_some_and(|one| one.is_stopped()) {
+        if is_dump && service.is_some_and(|one| one.is_stopped()) {
             return Err(format!(
                 "this backup is a dump, which the container of {name} must load: start its service first"
             ));
         }
-        let stale = self
-            .state
-            .service(restore.service)
-            .map(|one| self.state.volumes().stale_copies(one, restore.slot));
+        let stale = service.map(|one| volumes.stale_copies(one, restore.slot));
         if is_dump && moves && stale.is_some_and(|nodes| nodes.contains(&task.node)) {
             return Err(format!(
                 "{node} has a stale copy of the volumes of {name}, and this backup can be loaded only into empty \
@@ -351,11 +338,8 @@ impl VolumePlanner {
             TaskStep::Copying => {
                 let dismiss = VolumeEffect::RestoreDismissed { service: replica.0, slot: replica.1 };
                 let is_whole = !self.state.volumes().lacks_data(replica.0, replica.1);
-                return self.enter_with(
-                    task,
-                    TaskStep::Succeeded,
-                    Vec::from_iter(is_whole.then_some(dismiss)),
-                );
+                let effects = Vec::from_iter(is_whole.then_some(dismiss));
+                return self.enter_with(task, TaskStep::Succeeded, effects);
             }
             TaskStep::Opening => return self.enter(task, TaskStep::Queued),
             TaskStep::Saving => return self.enter(task, TaskStep::Loading),
@@ -430,10 +414,8 @@ impl VolumePlanner {
             let step = if restore.saves_first { TaskStep::Saving } else { TaskStep::Loading };
             return self.enter(task, step);
         }
-        let is_held = self
-            .replicas_of(task)
-            .into_iter()
-            .any(|(id, slot)| self.state.volumes().stopped_for(id, slot).is_some());
+        let mut replicas = self.replicas_of(task).into_iter();
+        let is_held = replicas.any(|(id, slot)| self.state.volumes().stopped_for(id, slot).is_some());
         if task.step == TaskStep::Queued && !restore.path.is_empty() && !is_held {
             return self.enter(task, TaskStep::Copying);
         }
@@ -441,10 +423,8 @@ impl VolumePlanner {
             let volumes =
                 if is_dump && replica == (service, slot) { Vec::new() } else { restore.volumes.clone() };
             let (backup, node, lost, problem) = (backup.id.clone(), task.node, restore.lost, String::new());
-            change(
-                replica,
-                VolumeChange::Stop { cause: StopCause::Restore { backup, volumes, node, lost, problem } },
-            )
+            let cause = StopCause::Restore { backup, volumes, node, lost, problem };
+            change(replica, VolumeChange::Stop { cause })
         };
         self.enter_with(task, TaskStep::Stopping, self.replicas_of(task).into_iter().map(stop).collect())
     }
@@ -454,23 +434,15 @@ impl VolumePlanner {
         let is_dump = restore.backup.as_ref().is_some_and(|backup| backup.volumes.is_empty());
         let release = |replica @ (service, slot): ReplicaKey| {
             let volumes = self.state.volumes();
-            let mut names = self
-                .state
-                .service(service)
-                .map(|one| volumes.restore_contents(one, slot))
-                .unwrap_or_default();
+            let own = self.state.service(service);
+            let mut names = own.map(|one| volumes.restore_contents(one, slot)).unwrap_or_default();
             // The records of anonymous volumes are deleted with their node.
             let saved = volumes.backups_of(service, slot).saved.filter(|_| volumes.lacks_data(service, slot));
-            names.extend(
-                saved
-                    .into_iter()
-                    .flat_map(|last| last.volumes)
-                    .filter(|name| anonymous_target(name).is_some()),
-            );
-            let is_elsewhere =
-                self.state.volumes().content_node(service, slot).is_some_and(|node| node != task.node);
-            let is_at_risk = Some(replica) != task.work.replica()
-                && (is_elsewhere || self.state.volumes().lacks_data(service, slot));
+            let saved = saved.into_iter().flat_map(|last| last.volumes);
+            names.extend(saved.filter(|name| anonymous_target(name).is_some()));
+            let is_elsewhere = volumes.content_node(service, slot).is_some_and(|node| node != task.node);
+            let is_at_risk =
+                Some(replica) != task.work.replica() && (is_elsewhere || volumes.lacks_data(service, slot));
             let is_unwritten = is_dump && needs_own_restore(&self.state, replica, task.node);
             let is_there =
                 |name| restore.volumes.contains(name) || has_arrived(&self.state, replica, name, task.node);

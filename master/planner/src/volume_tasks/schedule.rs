@@ -103,10 +103,8 @@ impl VolumePlanner {
             }
             let started = lost.target.and_then(|node| self.submit(id, VolumeWork::Restore(work), node));
             Some(started.unwrap_or_else(|reason| {
-                self.record(vec![change(
-                    (service, slot),
-                    VolumeChange::NotMoved { reason: shortened(&reason) },
-                )])
+                let refusal = VolumeChange::NotMoved { reason: shortened(&reason) };
+                self.record(vec![change((service, slot), refusal)])
             }))
         })
     }
@@ -143,17 +141,10 @@ impl VolumePlanner {
             own.or_else(|| self.due_prune_for_space()).or_else(|| self.due_prune_of_copies())
         };
         let upload = self.due_upload();
+        let mut services = self.state.services().filter(|_| may_upload(&self.state));
         let first = upload.clone().filter(|_| !self.has_just_uploaded());
-        first
-            .or_else(|| {
-                self.state
-                    .services()
-                    .filter(|_| may_upload(&self.state))
-                    .find_map(|one| self.due_prune(one, true))
-            })
-            .or_else(|| prunes.then(prune).flatten())
-            .or(upload)
-            .or_else(|| self.due_verification())
+        let first = first.or_else(|| services.find_map(|one| self.due_prune(one, true)));
+        first.or_else(|| prunes.then(prune).flatten()).or(upload).or_else(|| self.due_verification())
     }
 
     fn last_run(&self, work: &VolumeWork) -> Option<&VolumeTask> {
@@ -171,20 +162,10 @@ impl VolumePlanner {
         {
             return None;
         }
-        let of_slot = |slot| {
-            self.state
-                .volumes()
-                .backups_of(service.id, slot)
-                .last
-                .zip(self.state.volumes().content_node(service.id, slot))
-        };
-        self.state
-            .volumes()
-            .known_slots(service.id)
-            .into_iter()
-            .filter_map(of_slot)
-            .filter(|(_, node)| self.can_maintain(*node))
-            .max()
+        let (volumes, id) = (self.state.volumes(), service.id);
+        let of_slot = |slot| volumes.backups_of(id, slot).last.zip(volumes.content_node(id, slot));
+        let backups = volumes.known_slots(id).into_iter().filter_map(of_slot);
+        backups.filter(|(_, node)| self.can_maintain(*node)).max()
     }
 
     pub(super) fn can_maintain(&self, node: NodeId) -> bool {
