@@ -350,24 +350,18 @@ impl From<CallError> for Status {
                 ErrorParts::new(code, error.reason())
             }
             CallError::Denied(denial) => denied(denial),
-            CallError::NoClusterKey => ErrorParts::new(Code::FailedPrecondition, "NO_CLUSTER_KEY"),
+            CallError::NoClusterKey => unmet("NO_CLUSTER_KEY"),
             CallError::NodesNotReported { .. } => {
                 ErrorParts::new(Code::Unavailable, "NODES_NOT_REPORTED").retry_after(CONGESTION_WAIT)
             }
-            CallError::NodesWithoutKey { .. } => {
-                ErrorParts::new(Code::FailedPrecondition, "NODES_WITHOUT_KEY")
-            }
-            CallError::MastersWithoutKey { .. } => {
-                ErrorParts::new(Code::FailedPrecondition, "MASTERS_WITHOUT_KEY")
-            }
-            CallError::AcceptsPlain => ErrorParts::new(Code::FailedPrecondition, "ACCEPTS_PLAIN"),
-            CallError::KeyReplaced => ErrorParts::new(Code::FailedPrecondition, "KEY_REPLACED"),
-            CallError::UnreadableSecret { .. } => {
-                ErrorParts::new(Code::FailedPrecondition, "UNREADABLE_SECRET")
-            }
-            CallError::MasterLocked => ErrorParts::new(Code::FailedPrecondition, "MASTER_LOCKED"),
+            CallError::NodesWithoutKey { .. } => unmet("NODES_WITHOUT_KEY"),
+            CallError::MastersWithoutKey { .. } => unmet("MASTERS_WITHOUT_KEY"),
+            CallError::AcceptsPlain => unmet("ACCEPTS_PLAIN"),
+            CallError::KeyReplaced => unmet("KEY_REPLACED"),
+            CallError::UnreadableSecret { .. } => unmet("UNREADABLE_SECRET"),
+            CallError::MasterLocked => unmet("MASTER_LOCKED"),
             CallError::WrongUnlockKey => ErrorParts::new(Code::InvalidArgument, "WRONG_UNLOCK_KEY"),
-            CallError::NotLocked => ErrorParts::new(Code::FailedPrecondition, "NOT_LOCKED"),
+            CallError::NotLocked => unmet("NOT_LOCKED"),
             CallError::KeyChange(_) => ErrorParts::new(Code::Internal, "KEY_NOT_STORED"),
             CallError::Stopping => {
                 ErrorParts::new(Code::Unavailable, "STOPPING").retry_after(Duration::from_millis(100))
@@ -391,6 +385,10 @@ fn denied(denial: &AuthorizationDenied) -> ErrorParts {
         }
         _ => parts,
     }
+}
+
+fn unmet(reason: &'static str) -> ErrorParts {
+    ErrorParts::new(Code::FailedPrecondition, reason)
 }
 
 fn no_leader() -> ErrorParts {
@@ -421,7 +419,7 @@ fn rejected(rejection: &Rejection) -> ErrorParts {
                     .to_owned(),
             }]),
         Rejection::FailedPrecondition { precondition, .. } => {
-            ErrorParts::new(Code::FailedPrecondition, "FAILED_PRECONDITION").precondition(*precondition)
+            unmet("FAILED_PRECONDITION").precondition(*precondition)
         }
         Rejection::Invalid { violations } => {
             ErrorParts::new(Code::InvalidArgument, "INVALID_FIELDS").violations(violations)
@@ -437,9 +435,7 @@ fn not_proposed(error: &ProposeError) -> ErrorParts {
             ErrorParts::new(Code::ResourceExhausted, "TOO_LARGE").with("bytes", bytes)
         }
         ProposeError::Invalid(rejection) => rejected(rejection),
-        ProposeError::NeedsUpgrade { version, .. } => {
-            ErrorParts::new(Code::FailedPrecondition, "UPGRADE_INCOMPLETE").with("version", version)
-        }
+        ProposeError::NeedsUpgrade { version, .. } => unmet("UPGRADE_INCOMPLETE").with("version", version),
         ProposeError::Encoding(_) => ErrorParts::new(Code::Internal, "INTERNAL"),
     }
 }
@@ -456,9 +452,7 @@ fn not_read(error: &ReadError) -> ErrorParts {
 fn not_a_member(error: &MembershipError) -> ErrorParts {
     match error {
         MembershipError::NoLeader => no_leader(),
-        MembershipError::Refused(_) => {
-            ErrorParts::new(Code::FailedPrecondition, "FAILED_PRECONDITION").precondition(Precondition::Other)
-        }
+        MembershipError::Refused(_) => unmet("FAILED_PRECONDITION").precondition(Precondition::Other),
         MembershipError::Unknown(_) => outcome_unknown(),
     }
 }

@@ -72,9 +72,11 @@ impl BackupService for Api {
     ) -> RpcResult<v1::GetBackupKeyResponse> {
         let v1::GetBackupKeyRequest { salt, cluster_key: id } = request.into_inner();
         if salt.parse::<Digest>().is_err() {
-            let mut found = Violations::default();
-            found.add("salt", "must be 64 hexadecimal digits, as in the file's header");
-            return Err(CallError::from(found).into());
+            return Err(CallError::from(Violations::of(
+                "salt",
+                "must be 64 hexadecimal digits, as in the file's header",
+            ))
+            .into());
         }
         let cluster_key = self.security.cluster_key().ok_or(CallError::NoClusterKey)?;
         let key = Bytes::copy_from_slice(FileKey::of_file(&cluster_key, &id, &salt).bytes());

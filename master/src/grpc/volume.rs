@@ -102,15 +102,14 @@ impl VolumeService for Api {
         let node = read::node(&state, &node).map_err(CallError::from)?;
         if let Some(replica) = best_copy_of(&state, node.id, &name).filter(|_| !accept_data_loss) {
             let on = &node.description.name;
-            return Err(CallError::from(VolumeError::Rejected(format!(
+            return Err(VolumeError::Rejected(format!(
                 "{name} on {on} may be the latest surviving data of {replica}: see skein volume backups {replica}; to \
                  delete it anyway, run skein volume rm {name} --node {on} --accept-data-loss"
-            )))
-            .into());
+            )).into());
         }
         let copies = if all_copies { Copies::All } else { Copies::OnNode };
         current_call::record_changed_object(|| format!("volume {name} on {}", node.description.name));
-        leader.volumes.remove(node.id, name, copies).await.map_err(CallError::from)?;
+        leader.volumes.remove(node.id, name, copies).await?;
         Ok(Response::new(v1::RemoveVolumeResponse {}))
     }
 
@@ -132,11 +131,8 @@ impl VolumeService for Api {
         let v1::PromoteVolumeRequest { name, accept_data_loss } = request.into_inner();
         required(&[("name", &name)])?;
         if !accept_data_loss {
-            return Err(invalid(
-                "accept_data_loss",
-                "is required, because the remaining copy may lack writes",
-            )
-            .into());
+            let why = "is required, because the remaining copy may lack writes";
+            return Err(invalid("accept_data_loss", why).into());
         }
         let state = self.present_state().await?;
         let rejected =
@@ -203,11 +199,7 @@ impl VolumeService for Api {
         let state = self.present_state().await?;
         let replica = replica(&state, &resolve_target(&state, &name)?)?;
         authorize_replicas(&state, [&replica])?;
-        leader
-            .volumes
-            .decide(|planner| planner.accept_data(replica.key()).map(Some))
-            .await
-            .map_err(CallError::from)?;
+        leader.volumes.decide(|planner| planner.accept_data(replica.key()).map(Some)).await?;
         Ok(Response::new(v1::ReleaseVolumesResponse {}))
     }
 
@@ -273,17 +265,13 @@ fn respond<T: Send + 'static, F: Future<Output = ()> + Send + 'static>(
 }
 
 fn invalid(field: &str, why: impl Into<String>) -> CallError {
-    let mut found = Violations::default();
-    found.add(field, why.into());
-    found.into()
+    Violations::of(field, why).into()
 }
 
 fn check_volume_name(state: &ClusterState, field: &str, name: &str) -> Result<(), CallError> {
     if let Some(copy) = state.copy_reserving(name) {
-        return Err(invalid(
-            field,
-            format!("{name} would be deleted with the copy {copy}: choose another name"),
-        ));
+        let why = format!("{name} would be deleted with the copy {copy}: choose another name");
+        return Err(invalid(field, why));
     }
     let why = "a volume name must have at least 2 characters (letters, digits, _ . or -) and begin with a letter \
                or digit";

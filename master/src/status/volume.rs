@@ -1,8 +1,8 @@
 //! Volume task errors and their status codes.
 
-use tonic::Code;
+use tonic::{Code, Status};
 
-use super::ErrorParts;
+use super::{CallError, ErrorParts};
 
 /// Why a volume operation failed. Each message ends with the command to run next, if there is one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +70,12 @@ pub enum VolumeError {
     NotRecorded(String),
     #[error("this master is no longer the leader; the next leader will resume the operation")]
     Stopping,
+}
+
+impl From<VolumeError> for Status {
+    fn from(error: VolumeError) -> Self {
+        CallError::from(error).into()
+    }
 }
 
 pub(super) fn parts(error: &VolumeError) -> ErrorParts {

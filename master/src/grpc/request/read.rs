@@ -46,11 +46,10 @@ pub fn complete_state(
                 Ok(store.snapshot())
             }
             Ok(Consistency::Stale) => Ok(store.snapshot()),
-            Err(unknown) => Err(Violations::of(
-                "consistency",
-                format!("{unknown}: use CONSISTENCY_LINEARIZABLE or CONSISTENCY_STALE"),
-            )
-            .into()),
+            Err(unknown) => {
+                let why = format!("{unknown}: use CONSISTENCY_LINEARIZABLE or CONSISTENCY_STALE");
+                Err(Violations::of("consistency", why).into())
+            }
         }
     })
 }

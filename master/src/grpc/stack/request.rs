@@ -168,9 +168,11 @@ impl Api {
         mut upload: v1::ReadComposeRequest,
     ) -> Result<Stack, Status> {
         if !(request.services.is_empty() && request.configs.is_empty() && request.secrets.is_empty()) {
-            let mut found = Violations::default();
-            found.add("compose", "cannot be combined with services, configs or secrets");
-            return Err(CallError::from(found).into());
+            return Err(CallError::from(Violations::of(
+                "compose",
+                "cannot be combined with services, configs or secrets",
+            ))
+            .into());
         }
         if !request.stack.is_empty() {
             upload.stack.clone_from(&request.stack);

@@ -166,8 +166,7 @@ impl OperationService for Api {
         leader
             .volumes
             .decide(|planner| Ok(planner.cancel_operation(id, "a user canceled the operation")))
-            .await
-            .map_err(CallError::from)?;
+            .await?;
         Ok(Response::new(v1::CancelOperationResponse { operation: current(&leader.volumes, id) }))
     }
 }
