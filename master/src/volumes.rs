@@ -54,6 +54,8 @@ const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
 /// Timeout of a query, which is not a task and has no deadline of its own.
 const QUERY_TIMEOUT: Duration = Duration::from_mins(5);
 
+type AgentResult = Result<v1::VolumeTaskResult, VolumeError>;
+
 /// The leader's volume operations.
 #[derive(Debug)]
 pub struct LeaderVolumes {
@@ -85,7 +87,7 @@ impl LeaderVolumes {
         exec: Arc<ExecStreams>,
         usage: Arc<UsageStore>,
     ) -> Self {
-        let (deciding, tasks, followers, moves, wake, phase_reached) = Default::default();
+        let (deciding, tasks, followers, moves, overflows, wake, phase_reached) = Default::default();
         Self {
             store,
             security,
@@ -93,11 +95,11 @@ impl LeaderVolumes {
             holders,
             exec,
             usage,
-            overflows: Mutex::default(),
             deciding,
             tasks,
             followers,
             moves,
+            overflows,
             wake,
             phase_reached,
         }
@@ -141,16 +143,11 @@ impl LeaderVolumes {
         self.reach(&nodes.iter().map(|node| node.id).collect::<Vec<_>>()).await
     }
 
-    async fn query(&self, node: NodeId, task: Task) -> Result<v1::VolumeTaskResult, VolumeError> {
+    async fn query(&self, node: NodeId, task: Task) -> AgentResult {
         self.query_in(&self.store.snapshot(), node, task).await
     }
 
-    async fn query_in(
-        &self,
-        state: &ClusterState,
-        node: NodeId,
-        task: Task,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    async fn query_in(&self, state: &ClusterState, node: NodeId, task: Task) -> AgentResult {
         let call = self.call_with_paths(state, node, task, Vec::new(), &|_| {});
         timeout(QUERY_TIMEOUT, call).await.unwrap_or_else(|_| {
             Err(VolumeError::Unreachable {
@@ -176,12 +173,7 @@ impl LeaderVolumes {
     }
 
     /// Like [`Self::list`], with the locations that could not be read.
-    pub async fn listing(
-        &self,
-        service: &str,
-        slot: Option<u32>,
-        near: Option<NodeId>,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    pub async fn listing(&self, service: &str, slot: Option<u32>, near: Option<NodeId>) -> AgentResult {
         let task = Task::ListBackups(v1::ListVolumeBackups { service: service.to_owned(), slot });
         self.query(self.reader(near).await?, task).await
     }
@@ -211,12 +203,8 @@ impl LeaderVolumes {
 
     /// Checks that the node has no volume with this name.
     pub async fn check_absent(&self, node: NodeId, volume: &str) -> Result<(), VolumeError> {
-        let found = self
-            .query(
-                node,
-                Task::ListVolumes(v1::ListNodeVolumes { name: volume.to_owned(), ..Default::default() }),
-            )
-            .await?;
+        let request = v1::ListNodeVolumes { name: volume.to_owned(), ..Default::default() };
+        let found = self.query(node, Task::ListVolumes(request)).await?;
         match found.volumes.into_iter().find(|one| one.name == volume) {
             Some(one) => {
                 Err(VolumeError::Exists { node: self.store.snapshot().node_name(node), volume: one.name })

@@ -21,7 +21,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{LeaderVolumes, VolumeError, relay::Relay};
+use super::{AgentResult, LeaderVolumes, VolumeError, relay::Relay};
 use crate::{
     agent_streams::{AgentStreams, StreamOpenError},
     sessions::registry::Mailbox,
@@ -129,7 +129,7 @@ impl VolumeStreams {
         task: v1::VolumeTask,
         (leader, relay): (&LeaderVolumes, Option<&Relay>),
         on_progress: OnProgress<'_>,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    ) -> AgentResult {
         self.check(node, name)?;
         tokio::select! {
             done = self.follow(node, name, task, (leader, relay), on_progress) => done,
@@ -162,7 +162,7 @@ impl VolumeStreams {
         task: v1::VolumeTask,
         (leader, relay): (&LeaderVolumes, Option<&Relay>),
         on_progress: OnProgress<'_>,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    ) -> AgentResult {
         let backup =
             if let Some(Task::BackUp(backup)) = &task.task { backup.task_id.parse().ok() } else { None };
         let mut agent = self.assign(node, name, task).await?;

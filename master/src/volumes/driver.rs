@@ -19,9 +19,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{LeaderVolumes, VolumeError, step};
-
-type CallResult = Result<v1::VolumeTaskResult, VolumeError>;
+use super::{AgentResult, LeaderVolumes, VolumeError, step};
 
 /// A step that an agent is performing. Dropping it cancels the call.
 #[derive(Debug)]
@@ -34,18 +32,18 @@ pub(super) struct AgentCall {
 #[derive(Debug)]
 pub(super) enum TaskNews {
     Progress(TaskStep, v1::VolumeProgress),
-    Response(TaskStep, Box<CallResult>),
+    Response(TaskStep, Box<AgentResult>),
     Finished(Arc<VolumeTask>),
 }
 
 /// The agents' responses for each step of a task that succeeded.
 #[derive(Debug, Default)]
-pub struct TaskOutcome(BTreeMap<TaskStep, CallResult>);
+pub struct TaskOutcome(BTreeMap<TaskStep, AgentResult>);
 
 impl TaskOutcome {
     /// # Errors
     /// The step failed, but was not essential to the task.
-    pub fn of(&self, step: TaskStep) -> CallResult {
+    pub fn of(&self, step: TaskStep) -> AgentResult {
         self.0.get(&step).cloned().unwrap_or_else(|| Ok(v1::VolumeTaskResult::default()))
     }
 }

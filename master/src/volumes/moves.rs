@@ -13,7 +13,7 @@ use skein_master_state::storage::{
 use skein_proto::v1::{self, volume_task::Task};
 
 use super::{
-    LeaderVolumes, VolumeError,
+    AgentResult, LeaderVolumes, VolumeError,
     agent_task::{AgentTask, OnProgress, StallDetector},
     locations::home_volumes,
 };
@@ -31,7 +31,7 @@ impl LeaderVolumes {
         task: &VolumeTask,
         work: &MoveWork,
         on_progress: OnProgress<'_>,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    ) -> AgentResult {
         let parked = self.moves.lock().remove(&task.id);
         if task.step == TaskStep::Copying {
             drop(parked);
@@ -96,11 +96,7 @@ impl LeaderVolumes {
 
 impl MoveStreams {
     /// Returns when the destination has caught up, or has completed its copy.
-    async fn relay(
-        &mut self,
-        on_progress: OnProgress<'_>,
-        detector: &StallDetector,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    async fn relay(&mut self, on_progress: OnProgress<'_>, detector: &StallDetector) -> AgentResult {
         let Self { source, destination } = self;
         let orders = destination.orders.clone();
         let forward = async {

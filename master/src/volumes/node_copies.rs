@@ -27,7 +27,7 @@ use skein_proto::{
 };
 use tokio::time::timeout;
 
-use super::{BEFORE_RESTORE, LeaderVolumes, VolumeError, agent_task::OnProgress};
+use super::{AgentResult, BEFORE_RESTORE, LeaderVolumes, VolumeError, agent_task::OnProgress};
 
 /// A node that has just failed must not delay the restore that replaces it.
 const LISTED_WITHIN: Duration = Duration::from_secs(5);
@@ -89,7 +89,7 @@ impl LeaderVolumes {
         task: &VolumeTask,
         copy: &NodeCopy,
         on_progress: OnProgress<'_>,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    ) -> AgentResult {
         let (state, mut copy) = (self.store.snapshot(), copy.clone());
         copy.sources.retain(|name, _| task.work.source().is_some_and(|source| source.volumes.contains(name)));
         self.check_present(&copy).await?;

@@ -15,14 +15,14 @@ use skein_master_state::ClusterState;
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::time::timeout;
 
-use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, relay::Relay, repository::repository};
+use super::{
+    AgentResult, LeaderVolumes, VolumeError, agent_task::OnProgress, relay::Relay, repository::repository,
+};
 
 /// How long a listing waits for a location other than the first.
 const LISTED_WITHIN: Duration = Duration::from_secs(45);
 /// How long the backups of a replica bypass the cluster after one has failed there. Each attempt costs a pause.
 const BYPASS_FOR: Duration = Duration::from_hours(24);
-
-type CallResult = Result<v1::VolumeTaskResult, VolumeError>;
 
 /// When the holders last rejected a backup, by service and slot.
 pub(super) type Overflows = Mutex<BTreeMap<(String, u32), Instant>>;
@@ -57,7 +57,7 @@ impl LeaderVolumes {
 }
 
 impl RepositoryCall<'_> {
-    pub(super) async fn run(&self) -> CallResult {
+    pub(super) async fn run(&self) -> AgentResult {
         self.volumes.streams.check(self.node, &self.state.node_name(self.node))?;
         let config = &self.state.settings().config.volume_backups;
         let (current, readable) =
@@ -82,7 +82,7 @@ impl RepositoryCall<'_> {
         }
     }
 
-    pub(super) async fn run_in(&self, location: &VolumeBackupConfig) -> CallResult {
+    pub(super) async fn run_in(&self, location: &VolumeBackupConfig) -> AgentResult {
         self.run_with(location, self.relay(location).await?.as_ref()).await
     }
 
@@ -93,7 +93,7 @@ impl RepositoryCall<'_> {
         }
     }
 
-    async fn run_with(&self, location: &VolumeBackupConfig, relay: Option<&Relay>) -> CallResult {
+    async fn run_with(&self, location: &VolumeBackupConfig, relay: Option<&Relay>) -> AgentResult {
         let repository = repository(self.state, &self.volumes.security, location)?;
         // Such an agent would save with the old key, and take an old backup for the latest.
         let is_outdated = |id: &NodeId| {
@@ -111,7 +111,7 @@ impl RepositoryCall<'_> {
         self.send(Some(repository), relay).await
     }
 
-    async fn send(&self, repository: Option<v1::VolumeRepository>, relay: Option<&Relay>) -> CallResult {
+    async fn send(&self, repository: Option<v1::VolumeRepository>, relay: Option<&Relay>) -> AgentResult {
         let (name, request) =
             (self.state.node_name(self.node), v1::VolumeTask { repository, ..self.request.clone() });
         Box::pin(self.volumes.streams.run(self.node, &name, request, (self.volumes, relay), self.on_progress))
@@ -119,7 +119,7 @@ impl RepositoryCall<'_> {
     }
 
     /// Tries the next location as long as the task is known to have changed nothing.
-    async fn run_in_any(&self, locations: &[VolumeBackupConfig]) -> CallResult {
+    async fn run_in_any(&self, locations: &[VolumeBackupConfig]) -> AgentResult {
         let mut errors = Vec::new();
         for location in locations {
             match self.run_in(location).await {
@@ -138,7 +138,7 @@ impl RepositoryCall<'_> {
         })
     }
 
-    async fn run_in_each(&self, locations: &[VolumeBackupConfig]) -> CallResult {
+    async fn run_in_each(&self, locations: &[VolumeBackupConfig]) -> AgentResult {
         let mut results = Vec::new();
         for location in locations {
             results.push(self.run_in(location).await);
@@ -146,7 +146,7 @@ impl RepositoryCall<'_> {
         results.iter().find(|one| one.is_err()).cloned().unwrap_or_else(|| merge(locations, results))
     }
 
-    async fn list(&self, locations: &[VolumeBackupConfig]) -> CallResult {
+    async fn list(&self, locations: &[VolumeBackupConfig]) -> AgentResult {
         let listings = locations.iter().enumerate().map(|(index, location)| async move {
             let listed =
                 timeout(if index == 0 { Duration::MAX } else { LISTED_WITHIN }, self.run_in(location)).await;
@@ -161,7 +161,7 @@ impl RepositoryCall<'_> {
         task: &v1::BackUpVolumes,
         cluster: &VolumeBackupConfig,
         outside: &VolumeBackupConfig,
-    ) -> CallResult {
+    ) -> AgentResult {
         let (overflows, key) = (&self.volumes.overflows, (task.service.clone(), task.slot));
         let mut overflowed_at = overflows.lock().remove(&key).filter(|at| at.elapsed() < BYPASS_FOR);
         if overflowed_at.is_none()
@@ -186,7 +186,7 @@ impl RepositoryCall<'_> {
 }
 
 /// One list, latest first. It fails only if no location has responded.
-fn merge(locations: &[VolumeBackupConfig], results: Vec<CallResult>) -> CallResult {
+fn merge(locations: &[VolumeBackupConfig], results: Vec<AgentResult>) -> AgentResult {
     if let Some(first) = results.first().filter(|_| results.iter().all(Result::is_err)) {
         return first.clone();
     }

@@ -13,18 +13,13 @@ use skein_proto::{
     v1::{self, back_up_volumes::Consistency, volume_task::Task},
 };
 
-use super::{LeaderVolumes, VolumeError, agent_task::OnProgress};
+use super::{AgentResult, LeaderVolumes, VolumeError, agent_task::OnProgress};
 
 /// How much of each replica's latest backup a verification reads back.
 const SAMPLE_BYTES: u64 = 64 << 20;
 
 impl LeaderVolumes {
-    pub(super) async fn call(
-        &self,
-        node: NodeId,
-        task: Task,
-        on_progress: OnProgress<'_>,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    pub(super) async fn call(&self, node: NodeId, task: Task, on_progress: OnProgress<'_>) -> AgentResult {
         self.call_with_paths(&self.store.snapshot(), node, task, Vec::new(), on_progress).await
     }
 
@@ -36,15 +31,11 @@ impl LeaderVolumes {
         task: Task,
         host_paths: Vec<v1::HomeVolume>,
         on_progress: OnProgress<'_>,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    ) -> AgentResult {
         Box::pin(self.prepare_call(state, node, task, host_paths, on_progress).run()).await
     }
 
-    pub(super) async fn perform(
-        &self,
-        task: &VolumeTask,
-        on_progress: OnProgress<'_>,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    pub(super) async fn perform(&self, task: &VolumeTask, on_progress: OnProgress<'_>) -> AgentResult {
         if let VolumeWork::Move(work) = &task.work {
             return Box::pin(self.perform_move(task, work, on_progress)).await;
         }
@@ -98,10 +89,7 @@ impl LeaderVolumes {
 }
 
 /// `None` = the outcome is unknown.
-pub(super) fn result(
-    task: &VolumeTask,
-    response: &Result<v1::VolumeTaskResult, VolumeError>,
-) -> Option<StepResult> {
+pub(super) fn result(task: &VolumeTask, response: &AgentResult) -> Option<StepResult> {
     Some(match response {
         Ok(done) if done.backups.is_empty() && task.step == TaskStep::Saving => {
             StepResult::Failed { reason: "the agent reported no backup".to_owned(), unchanged: true }

@@ -15,7 +15,9 @@ use skein_os::settings::with_causes;
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, repository::repository, step::prune};
+use super::{
+    AgentResult, LeaderVolumes, VolumeError, agent_task::OnProgress, repository::repository, step::prune,
+};
 use crate::backup::{BackupManager, BackupPlan, DEFAULT_SCHEDULE, bucket::BucketPrefix};
 
 const CHANGE_POLL: Duration = Duration::from_secs(10);
@@ -48,7 +50,7 @@ impl LeaderVolumes {
         &self,
         task: &VolumeTask,
         on_progress: OnProgress<'_>,
-    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+    ) -> AgentResult {
         let state = self.store.snapshot();
         if !may_upload(&state) {
             return Err(VolumeError::Rejected("the cluster has stopped uploading its backups".to_owned()));
