@@ -42,6 +42,8 @@ const MAX_METADATA_BYTES: usize = 256;
 /// Maximum number of violations. More do not fit into the headers, however short they are.
 const MAX_VIOLATIONS: usize = 512;
 
+pub type CallResult<T> = Result<T, CallError>;
+
 /// Why a call or a session fails.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {

@@ -20,7 +20,7 @@ use super::{
     AgentStreams, OPENED_WITHIN, StreamOpenError,
     logs::{LogStreams, LogTaskError},
 };
-use crate::{sessions::registry::Mailbox, status::CallError};
+use crate::{sessions::registry::Mailbox, status::CallResult};
 
 pub type ReadsForAgent = BoxStream<'static, Result<v1::ServeLogsResponse, Status>>;
 
@@ -64,10 +64,7 @@ impl LogReads {
     }
 
     /// Hands an agent's call to the waiting reader.
-    pub async fn receive(
-        &self,
-        mut batches: Streaming<v1::ServeLogsRequest>,
-    ) -> Result<ReadsForAgent, CallError> {
+    pub async fn receive(&self, mut batches: Streaming<v1::ServeLogsRequest>) -> CallResult<ReadsForAgent> {
         let first = timeout(OPENED_WITHIN, batches.message()).await;
         let first = first.ok().and_then(Result::ok).flatten().unwrap_or_default();
         let (reads, added) = mpsc::unbounded_channel();

@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     current_call,
-    status::{AccessError, CallError},
+    status::{AccessError, CallError, CallResult},
 };
 
 const DAY: Duration = Duration::from_hours(24);
@@ -49,21 +49,18 @@ const SHORTEST_ID: usize = 6;
 
 impl Api {
     /// The cluster key, without which a cluster has no users, tokens or secrets.
-    pub(super) fn cluster_key(&self) -> Result<Arc<ClusterKey>, CallError> {
+    pub(super) fn cluster_key(&self) -> CallResult<Arc<ClusterKey>> {
         self.security.cluster_key().ok_or(CallError::NoClusterKey)
     }
 
     /// Proposes an access change on behalf of the caller.
-    pub(super) async fn change_access(
-        &self,
-        command: AccessCommand,
-    ) -> Result<write::WriteResult, CallError> {
+    pub(super) async fn change_access(&self, command: AccessCommand) -> CallResult<write::WriteResult> {
         self.cluster_key()?;
         let write = RequestValidator::default().write(String::new(), false, &())?;
         write.run(&self.store, CommandKind::Access(command)).await
     }
 
-    pub(super) async fn linearizable_state(&self) -> Result<Arc<ClusterState>, CallError> {
+    pub(super) async fn linearizable_state(&self) -> CallResult<Arc<ClusterState>> {
         read::state(&self.store, v1::Consistency::Linearizable.into()).await
     }
 
@@ -72,7 +69,7 @@ impl Api {
         &self,
         text: &str,
         session: Option<ConsoleSession>,
-    ) -> Result<LoginResponse, CallError> {
+    ) -> CallResult<LoginResponse> {
         let key = self.cluster_key()?;
         let login = token(text, TokenPurpose::Login)?;
         // Never write to the Raft log on behalf of an unauthenticated client.

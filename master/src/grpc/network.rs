@@ -21,7 +21,7 @@ use skein_proto::v1::{
 use tonic::Response;
 
 use super::{Api, Call, RpcResult, request::write::RequestValidator, response::page::PageRequest};
-use crate::{blocking, current_call, grpc::response::page::cut_by_key, status::CallError};
+use crate::{blocking, current_call, grpc::response::page::cut_by_key, status::CallResult};
 
 #[tonic::async_trait]
 impl NetworkService for Api {
@@ -90,16 +90,13 @@ impl Api {
         command: NetworkCommand,
         request_id: String,
         validate_only: bool,
-    ) -> Result<(), CallError> {
+    ) -> CallResult<()> {
         let write = RequestValidator::default().write(request_id, validate_only, &command)?;
         write.run(&self.store, CommandKind::Network(command)).await.map(drop)
     }
 }
 
-fn explain(
-    state: &ClusterState,
-    request: ExplainConnectionRequest,
-) -> Result<ExplainConnectionResponse, CallError> {
+fn explain(state: &ClusterState, request: ExplainConnectionRequest) -> CallResult<ExplainConnectionResponse> {
     let mut checks = RequestValidator::default();
     let port = (request.protocol().into(), u16::try_from(request.port).unwrap_or(0));
     let (source, target) =
@@ -124,7 +121,7 @@ fn explain(
     })
 }
 
-async fn detailed(state: Arc<ClusterState>, name: String) -> Result<v1::Network, CallError> {
+async fn detailed(state: Arc<ClusterState>, name: String) -> CallResult<v1::Network> {
     blocking::run(move || {
         let users = state
             .network(&name)

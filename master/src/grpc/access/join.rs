@@ -25,7 +25,7 @@ use crate::{
     current_call,
     grpc::{Api, Call, RpcResult, request::write::wait_applied},
     listener::{Peer, PeerKind},
-    status::{AccessError, CallError},
+    status::{AccessError, CallError, CallResult},
 };
 
 /// Maximum length of a machine name, the same as in node descriptions.
@@ -45,10 +45,7 @@ impl Api {
     }
 
     /// Proposes a change that is authorized by a token or a key rather than by a role.
-    pub(crate) async fn propose_for_machine(
-        &self,
-        command: AccessCommand,
-    ) -> Result<Arc<ClusterState>, CallError> {
+    pub(crate) async fn propose_for_machine(&self, command: AccessCommand) -> CallResult<Arc<ClusterState>> {
         let actor = current_call::node().map_or_else(|| Actor::Controller("join".to_owned()), Actor::Agent);
         let command = Command::by(actor, CommandKind::Access(command));
         let committed = self.store.propose(command).await?;

@@ -23,13 +23,10 @@ use crate::{
             write::{MAX_TURNS, RequestValidator, WriteResult},
         },
     },
-    status::CallError,
+    status::CallResult,
 };
 
-pub(super) async fn update(
-    api: &Api,
-    request: v1::UpdateAlertConfigRequest,
-) -> Result<WriteResult, CallError> {
+pub(super) async fn update(api: &Api, request: v1::UpdateAlertConfigRequest) -> CallResult<WriteResult> {
     let mut checks = RequestValidator::default();
     let expected = checks.etag(&request.etag);
     let edit = checks.required("change", request.change).and_then(|change| decode(change, &mut checks));

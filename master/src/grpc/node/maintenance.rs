@@ -12,10 +12,10 @@ use crate::{
     blocking,
     controllers::reboots::master_health,
     grpc::request::{read, write::RequestValidator},
-    status::CallError,
+    status::CallResult,
 };
 
-pub(super) async fn leave_traffic(store: &Store, request: v1::LeaveTrafficRequest) -> Result<(), CallError> {
+pub(super) async fn leave_traffic(store: &Store, request: v1::LeaveTrafficRequest) -> CallResult<()> {
     let mut checks = RequestValidator::default();
     let reference = checks.reference("node", request.node);
     let write = checks.write(request.request_id, request.validate_only, &("leave_traffic", &reference))?;
@@ -26,7 +26,7 @@ pub(super) async fn leave_traffic(store: &Store, request: v1::LeaveTrafficReques
 pub(super) async fn reboot(
     store: &Store,
     request: v1::RebootNodesRequest,
-) -> Result<Vec<v1::PlannedReboot>, CallError> {
+) -> CallResult<Vec<v1::PlannedReboot>> {
     let v1::RebootNodesRequest { nodes, all, required, allow_interruption, force, request_id, validate_only } =
         request;
     let mut checks = RequestValidator::default();
@@ -54,10 +54,7 @@ pub(super) async fn reboot(
 }
 
 /// Returns the names of the nodes that had a reboot to cancel.
-pub(super) async fn cancel(
-    store: &Store,
-    request: v1::CancelRebootsRequest,
-) -> Result<Vec<String>, CallError> {
+pub(super) async fn cancel(store: &Store, request: v1::CancelRebootsRequest) -> CallResult<Vec<String>> {
     let body = ("cancel_reboots", &request.nodes);
     let write = RequestValidator::default().write(request.request_id, request.validate_only, &body)?;
     let state = read::state(store, Consistency::Linearizable.into()).await?;
@@ -69,7 +66,7 @@ pub(super) async fn cancel(
 }
 
 /// Without references, all nodes.
-fn select(state: &ClusterState, references: &[String]) -> Result<Vec<Arc<Node>>, CallError> {
+fn select(state: &ClusterState, references: &[String]) -> CallResult<Vec<Arc<Node>>> {
     if references.is_empty() {
         return Ok(state.nodes().cloned().collect());
     }

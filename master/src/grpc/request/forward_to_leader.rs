@@ -27,7 +27,7 @@ use crate::{
     current_call::{self, CALLER, CallOrigin, MARK, ORIGIN, forwarded_request},
     leadership::{LeaderHandle, LeaderServices},
     security::Security,
-    status::CallError,
+    status::{CallError, CallResult},
 };
 
 /// Timeout for an election, the same as for commands (`store.propose`).
@@ -101,7 +101,7 @@ impl Forwarder {
         &self,
         request: &Request<T>,
         call: impl Fn(Channel, Request<T>) -> F,
-    ) -> Result<ServedBy<Response<R>>, CallError>
+    ) -> CallResult<ServedBy<Response<R>>>
     where
         T: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
@@ -115,7 +115,7 @@ impl Forwarder {
         &self,
         request: &Request<T>,
         call: impl Fn(Channel, Request<T>) -> F,
-    ) -> Result<ServedBy<Response<R>>, CallError>
+    ) -> CallResult<ServedBy<Response<R>>>
     where
         T: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
@@ -126,9 +126,9 @@ impl Forwarder {
     async fn forward_with_retries<T, R, F>(
         &self,
         request: &Request<T>,
-        connect: impl Fn(String) -> Result<Channel, CallError>,
+        connect: impl Fn(String) -> CallResult<Channel>,
         call: impl Fn(Channel, Request<T>) -> F,
-    ) -> Result<ServedBy<Response<R>>, CallError>
+    ) -> CallResult<ServedBy<Response<R>>>
     where
         T: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
@@ -173,10 +173,7 @@ impl Forwarder {
     }
 
     /// Finds the master that serves this call, and opens a separate connection to it. For calls that cannot be retried.
-    pub async fn connect_unless_leader<T>(
-        &self,
-        request: &Request<T>,
-    ) -> Result<ServedBy<Channel>, CallError> {
+    pub async fn connect_unless_leader<T>(&self, request: &Request<T>) -> CallResult<ServedBy<Channel>> {
         match self.find(request.metadata(), Instant::now() + LEADER_WITHIN).await? {
             ServedBy::Here(services) => Ok(ServedBy::Here(services)),
             ServedBy::There(leader) => Ok(ServedBy::There(self.dial(&leader.address)?)),
@@ -187,7 +184,7 @@ impl Forwarder {
         &'a self,
         metadata: &'a MetadataMap,
         until: Instant,
-    ) -> BoxFuture<'a, Result<ServedBy<RemoteLeader>, CallError>> {
+    ) -> BoxFuture<'a, CallResult<ServedBy<RemoteLeader>>> {
         Box::pin(async move {
             if let Some(services) = self.leader.services().await {
                 return Ok(ServedBy::Here(services));
@@ -208,7 +205,7 @@ impl Forwarder {
         })
     }
 
-    fn channel(&self, address: String) -> Result<Channel, CallError> {
+    fn channel(&self, address: String) -> CallResult<Channel> {
         let mut cached = self.channel.lock();
         let trust = self.trust().version();
         if let Some(known) = cached.as_ref().filter(|known| known.address == address && known.trust == trust)
@@ -232,7 +229,7 @@ impl Forwarder {
         })
     }
 
-    fn dial(&self, address: &str) -> Result<Channel, CallError> {
+    fn dial(&self, address: &str) -> CallResult<Channel> {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| CallError::NoLeader)?;
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)

@@ -12,7 +12,7 @@ use skein_master_consensus::store::Store;
 use skein_master_state::{ClusterState, Rejection, command::ObjectKind, state::Service};
 use skein_proto::v1::Consistency;
 
-use crate::{current_call, status::CallError};
+use crate::{current_call, status::CallResult};
 
 /// The longest name of a service or a node.
 const MAX_NAME: usize = 63;
@@ -30,15 +30,12 @@ pub fn snapshot(store: &Store) -> Arc<ClusterState> {
 }
 
 /// Returns a state that is fresh enough for this consistency.
-pub async fn state(store: &Store, consistency: i32) -> Result<Arc<ClusterState>, CallError> {
+pub async fn state(store: &Store, consistency: i32) -> CallResult<Arc<ClusterState>> {
     complete_state(store, consistency).await.map(visible)
 }
 
 /// Like [`state`], but with all stacks, as permissions and placements require. The handler must filter its response.
-pub fn complete_state(
-    store: &Store,
-    consistency: i32,
-) -> BoxFuture<'_, Result<Arc<ClusterState>, CallError>> {
+pub fn complete_state(store: &Store, consistency: i32) -> BoxFuture<'_, CallResult<Arc<ClusterState>>> {
     Box::pin(async move {
         match Consistency::try_from(consistency) {
             Ok(Consistency::Unspecified | Consistency::Linearizable) => {
@@ -55,10 +52,7 @@ pub fn complete_state(
 }
 
 /// Searches the local state first. On a miss, searches again after a linearizable read.
-pub async fn find<T>(
-    store: &Store,
-    look: impl Fn(&ClusterState) -> Result<T, Rejection>,
-) -> Result<T, CallError> {
+pub async fn find<T>(store: &Store, look: impl Fn(&ClusterState) -> Result<T, Rejection>) -> CallResult<T> {
     if let Ok(found) = look(&snapshot(store)) {
         return Ok(found);
     }

@@ -29,7 +29,7 @@ use super::{
 use crate::{
     current_call::{self, CallContext, run_in_call_context},
     grpc::Api,
-    status::{CallError, VolumeError},
+    status::{CallError, CallResult, VolumeError},
     volumes::{mirrors, start_checks},
 };
 
@@ -40,7 +40,7 @@ impl Api {
         write: &'a WriteOptions,
         kind: CommandKind,
         intent: StorageIntent,
-    ) -> BoxFuture<'a, Result<WriteResult, CallError>> {
+    ) -> BoxFuture<'a, CallResult<WriteResult>> {
         Box::pin(async move {
             // The rehearsal authorizes the caller, and recognizes a retry.
             if let Err(busy) = check_not_restoring(&self.store.snapshot(), &kind)
@@ -61,7 +61,7 @@ impl Api {
         write: &WriteOptions,
         command: &CommandKind,
         intent: &StorageIntent,
-    ) -> Result<Vec<(String, String)>, CallError> {
+    ) -> CallResult<Vec<(String, String)>> {
         let Some((before, after)) = write.rehearse(&self.store, command.clone()).await? else {
             return Ok(Vec::new());
         };
@@ -96,7 +96,7 @@ impl Api {
         &self,
         state: &ClusterState,
         services: &[&Service],
-    ) -> Result<StartSurvey, CallError> {
+    ) -> CallResult<StartSurvey> {
         let request = start_checks::request(state, services, None);
         if request.node_ids.is_empty() {
             return Ok(StartSurvey::default());
@@ -105,16 +105,13 @@ impl Api {
     }
 
     /// The master makes this call on its own behalf, because a deployer may not read everything on a node.
-    async fn survey_nodes(
-        &self,
-        request: v1::SurveyStorageRequest,
-    ) -> Result<Vec<v1::NodeStorage>, CallError> {
+    async fn survey_nodes(&self, request: v1::SurveyStorageRequest) -> CallResult<Vec<v1::NodeStorage>> {
         let call =
             run_in_call_context(CallContext::new(Caller::Root), self.survey_storage(Request::new(request)));
         Ok(call.await.map_err(CallError::Forwarded)?.into_inner().nodes)
     }
 
-    async fn survey(&self, admission: StorageAdmission<'_>) -> Result<StorageSurvey, CallError> {
+    async fn survey(&self, admission: StorageAdmission<'_>) -> CallResult<StorageSurvey> {
         let (uses, nodes) = (admission.required(), admission.nodes());
         if nodes.is_empty() {
             return Ok(StorageSurvey::new());

@@ -18,14 +18,14 @@ use skein_proto::v1;
 use crate::{
     current_call,
     grpc::{Api, CallerPresence, request::read, response::view, run_for_caller},
-    status::CallError,
+    status::CallResult,
 };
 
 impl Api {
     pub(super) async fn predict_plan(
         &self,
         request: v1::PlanServicesRequest,
-    ) -> Result<v1::PlanServicesResponse, CallError> {
+    ) -> CallResult<v1::PlanServicesResponse> {
         let specs = specs(request.specs)?;
         let state = read::complete_state(&self.store, v1::Consistency::Linearizable.into()).await?;
         authorize_specs(&state, &specs)?;
@@ -54,10 +54,7 @@ fn specs(wire: Vec<v1::ServiceSpec>) -> Result<Vec<Arc<ServiceSpec>>, Violations
 }
 
 /// A plan compares the specs with the existing services, so the caller must be able to read both.
-pub(in crate::grpc) fn authorize_specs(
-    state: &ClusterState,
-    specs: &[Arc<ServiceSpec>],
-) -> Result<(), CallError> {
+pub(in crate::grpc) fn authorize_specs(state: &ClusterState, specs: &[Arc<ServiceSpec>]) -> CallResult<()> {
     let caller = current_call::caller();
     let existing = specs.iter().filter_map(|spec| state.service_by_name(&spec.name)).map(|one| &one.spec);
     for spec in specs.iter().chain(existing) {
@@ -103,7 +100,7 @@ async fn predict_changes(
     specs: Vec<Arc<ServiceSpec>>,
     remove: Vec<ServiceId>,
     now: Timestamp,
-) -> Result<Vec<SlotChange>, CallError> {
+) -> CallResult<Vec<SlotChange>> {
     let foresee = move |caller: &CallerPresence| {
         changes::predict_changes(&state, &specs, &remove, now, &|| caller.is_waiting())
     };
