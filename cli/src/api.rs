@@ -169,7 +169,7 @@ fn request_id() -> String {
 }
 
 fn missing(what: &str) -> Failure {
-    Failure::Failed(format!("the master's response has no {what}"))
+    failed!("the master's response has no {what}")
 }
 
 wrappers! {

@@ -211,7 +211,7 @@ pub async fn not_found(app: &App, kind: NameKind, name: &str) -> Failure {
     let suggestion = suggestion(app, kind, name).await;
     let suggestion = suggestion.map(|question| format!("\n{question}")).unwrap_or_default();
     let what = kind.word();
-    Failure::Failed(format!("{what} {name} does not exist{suggestion}\nnext: skein {what} ls"))
+    failed!("{what} {name} does not exist{suggestion}\nnext: skein {what} ls")
 }
 
 /// Explains an empty history of something that does not exist. It may have been removed, so this is not a failure.
@@ -261,6 +261,6 @@ where
     }
     match failures.len() {
         0 => Ok(done),
-        count => Err(Failure::Failed(format!("{count} of {} failed", names.len()))),
+        count => Err(failed!("{count} of {} failed", names.len())),
     }
 }

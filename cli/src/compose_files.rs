@@ -130,10 +130,10 @@ async fn refuse_second_copy(app: &App, given: &GivenFiles, new: &str) -> Result<
     if project == new || !deployed_specs(app, &project).await?.iter().any(ServiceSpec::is_in_project) {
         return Ok(());
     }
-    Err(Failure::Usage(format!(
+    Err(usage!(
         "skein compose deploys these files as project {project}, so stack {new} would be a second copy with empty \
          volumes\nnext: add --name {project}, or --name {new} to create that copy"
-    )))
+    ))
 }
 
 /// The directory of the first file.
@@ -158,6 +158,5 @@ pub fn source(app: &App, file: &Path) -> Result<ComposeSource, Failure> {
     let bytes = files::read_argument(&app.folder, file, files::MAX_TEXT_BYTES);
     let text = bytes.map_err(|error| error.to_string());
     let text = text.and_then(|bytes| encoding::decode(&bytes).map_err(|error| error.to_string()));
-    text.map(|text| ComposeSource { name: name.clone(), text })
-        .map_err(|error| Failure::Usage(format!("{name}: {error}")))
+    text.map(|text| ComposeSource { name: name.clone(), text }).map_err(|error| usage!("{name}: {error}"))
 }

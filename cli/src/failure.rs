@@ -21,6 +21,16 @@ pub const EXIT_NO_PLAN: u8 = 2;
 pub const EXIT_USAGE: u8 = 64;
 pub const EXIT_UNREACHABLE: u8 = 69;
 
+/// Formats a [`Failure::Failed`].
+macro_rules! failed {
+    ($($message:tt)*) => { $crate::failure::Failure::Failed(format!($($message)*)) };
+}
+
+/// Formats a [`Failure::Usage`].
+macro_rules! usage {
+    ($($message:tt)*) => { $crate::failure::Failure::Usage(format!($($message)*)) };
+}
+
 #[derive(Debug)]
 pub enum Failure {
     /// The command line, the environment or a configuration file is invalid.

@@ -3,6 +3,10 @@
 //! Invariant: this crate reaches a cluster only through the public API. See `master/compose` for Compose files,
 //! `cli/output` for tables and JSON, and `cli/simulate` for simulations.
 
+// First, so that all other modules see its macros.
+#[macro_use]
+mod failure;
+
 mod api;
 mod app;
 mod args;
@@ -14,7 +18,6 @@ mod connection;
 mod conventions;
 mod difference;
 mod docker_compat;
-mod failure;
 mod files;
 mod formation;
 mod host;

@@ -269,7 +269,7 @@ impl FailoverClient {
             .boxed_local()
         };
         self.retry(repeat, &attempt).await?;
-        answer.take().ok_or_else(|| Failure::Failed("the master sent no response".to_owned()))
+        answer.take().ok_or_else(|| failed!("the master sent no response"))
     }
 
     /// Completes when an attempt has taken too long. A write that waits for a backup would gain nothing from a retry.

@@ -93,10 +93,10 @@ pub async fn settle(app: &App, mut project: Project, effect: CommandEffect) -> R
             (project.name, project.stack) = earlier;
         }
         StackChoice::Ambiguous(stack) => {
-            return Err(Failure::Failed(format!(
+            return Err(failed!(
                 "project {current} is not deployed, but the stack {stack} may have its data\nnext: set \
                  COMPOSE_PROJECT_NAME={stack} to use that stack, or add -p {current} to start with empty volumes"
-            )));
+            ));
         }
     }
     Ok(project)

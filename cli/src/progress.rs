@@ -284,8 +284,8 @@ impl<'a> GoalTracker<'a> {
             let standing = match goal {
                 WaitGoal::Running { id, name, generation, until_started } => {
                     let service = found(app.api.service(id).await)?.filter(|service| !service.deleting);
-                    let service = service
-                        .ok_or_else(|| Failure::Failed(format!("{name} has been removed by someone else")))?;
+                    let service =
+                        service.ok_or_else(|| failed!("{name} has been removed by someone else"))?;
                     match until_started {
                         // The watch may lag behind the service, and lack the start that preceded a failure.
                         true => of_started(name, *generation, &service, &app.api.instances(id, "").await?),

@@ -76,9 +76,7 @@ pub struct Project {
 }
 
 fn no_file() -> Failure {
-    Failure::Usage(
-        "no compose.yaml in this directory or above it: change the directory, or add -f FILE".to_owned(),
-    )
+    usage!("no compose.yaml in this directory or above it: change the directory, or add -f FILE")
 }
 
 /// The nearest Compose file, and its override file.
@@ -124,7 +122,7 @@ impl Project {
         let env_files = or_listed(&args.env_file, environment.get("COMPOSE_ENV_FILES"), ',');
         let env_files: Vec<_> = env_files.iter().map(|file| app.folder.join(file)).collect();
         if let Some(missing) = env_files.iter().find(|file| !file.exists()) {
-            return Err(Failure::Usage(format!("{} does not exist", missing.display())));
+            return Err(usage!("{} does not exist", missing.display()));
         }
         let folder = app.folder.join(args.project_directory.as_deref().unwrap_or("".as_ref()));
         let (stack, name, sources) = (String::new(), String::new(), Vec::new());
@@ -241,10 +239,7 @@ impl Project {
         }
         let text = deployment.compose_file;
         if text == REDACTED {
-            return Err(Failure::Failed(format!(
-                "you may not change project {}\nnext: skein whoami",
-                self.name
-            )));
+            return Err(failed!("you may not change project {}\nnext: skein whoami", self.name));
         }
         let files = [ComposeSource { name: format!("the deployment of {}", self.stack), text }];
         let input = ComposeInput { files: &files, ..self.input(Some(&self.name)) };
@@ -331,5 +326,5 @@ fn check_known(keys: &[String], known: &[&str], problem: &str, next: &str) -> Re
     let Some(key) = keys.iter().find(|key| !known.contains(&key.as_str())) else { return Ok(()) };
     let hint = suggest::closest(key, known.iter().copied())
         .map_or_else(|| format!("next: {next}"), |meant| format!("did you mean {meant}?"));
-    Err(Failure::Failed(format!("the project {problem} {key}\n{hint}")))
+    Err(failed!("the project {problem} {key}\n{hint}"))
 }

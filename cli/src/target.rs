@@ -140,29 +140,25 @@ fn access(
     let Some(pin) = pin else {
         return match token {
             None => Ok(ClientCredentials::default()),
-            Some(_) => Err(Failure::Usage(format!(
+            Some(_) => Err(usage!(
                 "a token is set without a cluster pin, so the token would be sent unencrypted\n\
                  next: also set {PIN}; skein context ls -o json shows the pin on a machine where you are logged \
                  in"
-            ))),
+            )),
         };
     };
-    let pin =
-        pin.trim().parse::<Digest>().map_err(|error| Failure::Usage(format!("cluster pin: {error}")))?;
+    let pin = pin.trim().parse::<Digest>().map_err(|error| usage!("cluster pin: {error}"))?;
     let token = token.map(|text| api_token(&text)).transpose()?;
     ClientCredentials::encrypted(pin, token.as_ref()).map_err(Failure::Failed)
 }
 
 fn api_token(text: &str) -> Result<TokenText, Failure> {
-    let token = text
-        .parse::<TokenText>()
-        .map_err(|error| Failure::Usage(format!("token from {TOKEN} or skein login: {error}")))?;
+    let token =
+        text.parse::<TokenText>().map_err(|error| usage!("token from {TOKEN} or skein login: {error}"))?;
     if token.purpose == TokenPurpose::Api {
         return Ok(token);
     }
-    Err(Failure::Usage(format!(
-        "{TOKEN} must be an API token, which starts with skt_\nnext: skein token create USER"
-    )))
+    Err(usage!("{TOKEN} must be an API token, which starts with skt_\nnext: skein token create USER"))
 }
 
 #[cfg(test)]

@@ -138,7 +138,7 @@ async fn settle_path(
         }
         let packed = packed.map_err(|error| {
             let next = next_step(&error, path, writer(stack, path), is_deployed);
-            Failure::Failed(format!("cannot send {}: {error}\nnext: {next}", path.key))
+            failed!("cannot send {}: {error}\nnext: {next}", path.key)
         })?;
         let plural = if packed.files == 1 { "" } else { "s" };
         let content = format!("{}: {} file{plural}, {}", path.key, packed.files, bytes(packed.bytes));
@@ -219,10 +219,11 @@ fn check_mount_point(stack: &Stack, path: &ProjectPath) -> Result<(), Failure> {
     let may_be_file = !path.local.exists() && path.local.extension().is_some();
     let mut read_only = stack.paths.iter().filter(|outer| may_be_file && !outer.holds_data);
     let Some(outer) = read_only.find(|outer| path.local.starts_with(&outer.local)) else { return Ok(()) };
-    Err(Failure::Failed(format!(
+    Err(failed!(
         "{} is missing, but {} needs it as a mount point\nnext: fetch it with skein cp, or create it if it is a directory",
-        path.key, outer.key
-    )))
+        path.key,
+        outer.key
+    ))
 }
 
 async fn deployed_mounts(app: &App, stack: &Stack) -> Result<Vec<Mount>, Failure> {

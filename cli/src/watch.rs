@@ -84,7 +84,7 @@ impl<S: WatchSubject> ResumableWatch<'_, S> {
     /// # Errors
     /// When the cluster rejects the watch, or no master is reachable within the timeout.
     pub async fn next(&mut self) -> Result<WatchUpdate<S::Item>, Failure> {
-        self.0.next().await.unwrap_or_else(|| Err(Failure::Failed("the watch has ended".to_owned())))
+        self.0.next().await.unwrap_or_else(|| Err(failed!("the watch has ended")))
     }
 
     /// Returns the next change, or `None` at the deadline. Changes that have already arrived are returned even after

@@ -16,7 +16,6 @@ pub struct ManualArgs {
 /// # Errors
 /// When the directory is not writable.
 pub fn run(skein: clap::Command, args: &ManualArgs) -> Result<(), Failure> {
-    let failed =
-        |error| Failure::Failed(format!("cannot write manual pages to {}: {error}", args.folder.display()));
+    let failed = |error| failed!("cannot write manual pages to {}: {error}", args.folder.display());
     clap_mangen::generate_to(skein, &args.folder).map_err(failed)
 }

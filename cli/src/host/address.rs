@@ -76,7 +76,7 @@ pub fn choose(terminal: &Terminal) -> Result<String, Failure> {
             }
         }
     }
-    Err(Failure::Usage(format!("{problem}\nnext: repeat the command with --address ADDRESS")))
+    Err(usage!("{problem}\nnext: repeat the command with --address ADDRESS"))
 }
 
 /// The source address of the route to `HOST:PORT`. No packet is sent.

@@ -111,10 +111,10 @@ impl ChosenRanges {
                 return Ok(None);
             }
             if has_nodes {
-                return Err(Failure::Usage(format!(
+                return Err(usage!(
                     "the cluster already uses {current} for {kind}s\n\
                      next: skein cluster config --set networking.{kind}_addresses={range}"
-                )));
+                ));
             }
             let reason =
                 chosen.conflict.as_ref().filter(|_| !chosen.is_given).map(|why| format!(", because {why}"));

@@ -41,8 +41,8 @@ impl RestoreSource {
     pub fn check(&self, host: &Installation) -> Result<(), Failure> {
         let key = self.cluster_key_file.as_deref().map(ClusterKey::load).transpose();
         match key.map_err(|error| Failure::Usage(error.to_string()))? {
-            Some(key) if host.belongs_elsewhere(key.pin()) => Err(Failure::Usage(
-                "this machine belongs to a cluster with another key\nnext: run skein leave, and repeat the command".to_owned(),
+            Some(key) if host.belongs_elsewhere(key.pin()) => Err(usage!(
+                "this machine belongs to a cluster with another key\nnext: run skein leave, and repeat the command"
             )),
             _ => Ok(()),
         }

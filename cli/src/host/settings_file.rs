@@ -25,7 +25,7 @@ pub struct SettingsFile {
 impl SettingsFile {
     /// A missing file counts as empty.
     pub fn load(path: PathBuf) -> Result<Self, Failure> {
-        let invalid = |cause: String| Failure::Usage(format!("{}: {cause}", path.display()));
+        let invalid = |cause: String| usage!("{}: {cause}", path.display());
         let text = match fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             read => read.map_err(|error| invalid(error.to_string()))?,
@@ -91,8 +91,7 @@ impl SettingsFile {
         if self.values == self.saved {
             return Ok(false);
         }
-        self.write(group)
-            .map_err(|error| Failure::Failed(format!("cannot write {}: {error}", self.path.display())))?;
+        self.write(group).map_err(|error| failed!("cannot write {}: {error}", self.path.display()))?;
         self.saved = self.values.clone();
         Ok(true)
     }

@@ -135,17 +135,17 @@ impl MachineSetup<'_> {
             let differs =
                 |flag: &Option<String>, current| flag.as_deref().is_some_and(|given| given != current);
             if self.roles.master && (differs(&self.args.name, name) || differs(&self.args.address, address)) {
-                return Err(Failure::Usage(format!(
+                return Err(usage!(
                     "this machine is already the master {name} at {address}\n\
                      next: run skein leave to start over, or change the address as in docs/operate/machines.md"
-                )));
+                ));
             }
         } else if self.roles.master && !address::is_local(&self.address) {
-            return Err(Failure::Usage(format!(
+            return Err(usage!(
                 "{} is not an address of this machine\nnext: pass one from ip -brief address as --address; \
                  if NAT forwards this one, pass it as --public-address",
                 self.address
-            )));
+            ));
         }
         Ok(())
     }
@@ -170,10 +170,9 @@ impl MachineSetup<'_> {
             self.terminal.print_stderr(&result.to_string());
         }
         if !self.args.ignore_checks && results.iter().any(|result| result.status == CheckStatus::Failed) {
-            return Err(Failure::Failed(
+            return Err(failed!(
                 "a check failed, so nothing was changed\n\
                  next: fix it and repeat the command, or add --ignore-checks"
-                    .to_owned(),
             ));
         }
         Ok(())

@@ -25,8 +25,7 @@ const KEPT: &str = "left-";
 
 /// Runs a command without a shell, and returns its output.
 pub fn execute(program: &str, arguments: &[&str]) -> Result<String, Failure> {
-    let failed =
-        |cause: &str| Failure::Failed(format!("{program} {}: {}", arguments.join(" "), cause.trim()));
+    let failed = |cause: &str| failed!("{program} {}: {}", arguments.join(" "), cause.trim());
     let output = Command::new(program).args(arguments).env("LC_ALL", "C").stdin(Stdio::null()).output();
     let output = output.map_err(|error| failed(&error.to_string()))?;
     if !output.status.success() {
@@ -211,10 +210,10 @@ impl PackagedUnit {
 
     pub fn failure(&self, what: &str) -> Failure {
         let (name, message) = (&self.name, self.last_message());
-        Failure::Failed(format!(
+        failed!(
             "{name} {what}: {message}\n\
              next: fix the cause (journalctl -u {name}) and repeat this command, or undo it with skein leave"
-        ))
+        )
     }
 
     /// Empties the data directory, which may be a mount point. With `keep`, moves the data into a subdirectory instead,
@@ -240,7 +239,7 @@ impl PackagedUnit {
                 None => fs::remove_file(entry.path()),
             })
         };
-        clear().map_err(|error| Failure::Failed(format!("cannot empty {}: {error}", directory.display())))?;
+        clear().map_err(|error| failed!("cannot empty {}: {error}", directory.display()))?;
         Ok(kept)
     }
 }

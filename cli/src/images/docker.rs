@@ -118,7 +118,7 @@ pub(super) async fn build(
         }
         run(command.args(["--", &build.context]), &app.terminal, label.unwrap_or_default()).await
     };
-    built.await.map_err(|error| Failure::Failed(format!("cannot build {image}: {error}")))
+    built.await.map_err(|error| failed!("cannot build {image}: {error}"))
 }
 
 /// `None` = the local Docker does not have the image, or is not installed.
@@ -222,7 +222,5 @@ pub(super) async fn save(
         let file = Box::pin(export(app, image, platforms)).await?;
         task::spawn_blocking(|| SavedImage::open(file)).await?
     };
-    saved
-        .await
-        .map_err(|error| Failure::Failed(format!("cannot export {image}: {error}\nnext: docker image ls")))
+    saved.await.map_err(|error| failed!("cannot export {image}: {error}\nnext: docker image ls"))
 }

@@ -203,7 +203,7 @@ impl ImagePush<'_> {
     }
 
     fn failed(&self, error: &dyn std::fmt::Display) -> Failure {
-        Failure::Failed(format!("cannot push {}: {error}", self.label))
+        failed!("cannot push {}: {error}", self.label)
     }
 
     /// Returns early if the node is at another position than expected, so that the caller asks what is missing.

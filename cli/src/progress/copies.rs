@@ -34,7 +34,7 @@ fn failure_of(operation: &Operation, what: &str, keeps: bool) -> Option<Failure>
     let step = unsuccessful(operation).min_by_key(|step| step.state() == OperationState::Canceled)?;
     let (Operation { id, copy, .. }, reason) = (operation, printable(&step.message));
     if step.state() == OperationState::Canceled {
-        return Some(Failure::Failed(format!("{what} was canceled: {reason}\nnext: run this command again")));
+        return Some(failed!("{what} was canceled: {reason}\nnext: run this command again"));
     }
     let action = moves::action(step).unwrap_or_default();
     let log: String = step.log.iter().flat_map(|line| ["\n  | ".to_owned(), printable(line)]).collect();
@@ -42,7 +42,7 @@ fn failure_of(operation: &Operation, what: &str, keeps: bool) -> Option<Failure>
         true => format!("examine the copy with skein stack logs {copy}, then run skein stack rm {copy}"),
         false => format!("skein operation inspect {id}; to examine the copy, add --keep-failed"),
     };
-    Some(Failure::Failed(format!("{what} failed while {action}: {reason}{log}\nnext: {next}")))
+    Some(failed!("{what} failed while {action}: {reason}{log}\nnext: {next}"))
 }
 
 #[cfg(test)]

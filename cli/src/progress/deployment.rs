@@ -98,7 +98,7 @@ async fn follow(
         let wait = REFRESH.min(deadline.saturating_duration_since(Instant::now()));
         let deployment = match app.api.deployment(stack, number, wait, until_ready).await {
             Err(failure) if failure.is_not_found() => {
-                return Err(Failure::Failed(format!("stack {stack} has been removed by someone else")));
+                return Err(failed!("stack {stack} has been removed by someone else"));
             }
             result => result?,
         };

@@ -28,10 +28,10 @@ fn is_last(status: &GetEntryPointResponse, node: &str) -> bool {
 /// The last entry node cannot be withdrawn, so the site would keep leading to it after its removal.
 pub async fn require_other_entry_node(app: &App, node: &str) -> Result<(), Failure> {
     if entry_point(app, node).await.is_some_and(|status| is_last(&status, node)) {
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "{node} is the only ready node that the entry point can lead to\n\
              next: run skein node label OTHER {PUBLIC_ADDRESS_LABEL}=ADDRESS, or skein cluster entry-point off"
-        )));
+        ));
     }
     Ok(())
 }

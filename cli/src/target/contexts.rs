@@ -67,9 +67,9 @@ pub fn load(path: &Path) -> Result<ContextsFile, Failure> {
     let text = match files::read_text(path, files::MAX_TEXT_BYTES) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ContextsFile::default()),
-        Err(error) => return Err(Failure::Usage(format!("{}: {error}", path.display()))),
+        Err(error) => return Err(usage!("{}: {error}", path.display())),
     };
-    toml::from_str(&text).map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))
+    toml::from_str(&text).map_err(|error| usage!("{}: {error}", path.display()))
 }
 
 impl ContextsFile {
@@ -174,7 +174,7 @@ impl ContextsFile {
     /// # Errors
     /// When there is no such context.
     pub fn log_out(&mut self, name: Option<&str>) -> Result<(String, bool), Failure> {
-        let none = || Failure::Usage("no current context is set\nnext: skein context ls".to_owned());
+        let none = || usage!("no current context is set\nnext: skein context ls");
         let name = name.map(str::to_owned).or_else(|| self.current.clone()).ok_or_else(none)?;
         match self.contexts.get_mut(&name) {
             Some(context) => Ok((name, context.token.take().is_some())),
@@ -190,10 +190,10 @@ impl ContextsFile {
             format!("; available contexts are {}", known.join(", "))
         };
         let meant = suggest::did_you_mean(name, known).map(|question| format!("\n{question}"));
-        Failure::Usage(format!(
+        usage!(
             "context {name} does not exist{existing}{}\nnext: skein context add {name} HOST:PORT,...",
             meant.unwrap_or_default()
-        ))
+        )
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -215,7 +215,7 @@ impl ContextsFile {
 /// # Errors
 /// When it cannot be written.
 pub fn save(path: &Path, contexts: &ContextsFile) -> Result<(), Failure> {
-    let wrong = |error: &dyn std::fmt::Display| Failure::Failed(format!("{}: {error}", path.display()));
+    let wrong = |error: &dyn std::fmt::Display| failed!("{}: {error}", path.display());
     let text = toml::to_string(contexts).map_err(|error| wrong(&error))?;
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder).map_err(|error| wrong(&error))?;

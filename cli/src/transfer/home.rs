@@ -77,9 +77,9 @@ pub async fn settle_home(
     let doubts: Vec<_> = doubts.map(|doubt| printable(&doubt)).collect();
     if !(doubts.is_empty() || options.accepts_change) {
         let doubts = doubts.join(";\n");
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "{doubts}\nnext: correct this, or add --accept-storage-change if it is intended"
-        )));
+        ));
     }
     settled.apply(stack)?;
     let (proxies, has_home) =
@@ -222,8 +222,7 @@ pub(super) fn staying(home: HomePath) -> Result<HomePath, Failure> {
 }
 
 fn digest(project: &Path, path: &Path) -> Result<String, Failure> {
-    tracked_digest(project, path)
-        .map_err(|error| Failure::Failed(format!("cannot run git for {}: {error}", path.display())))
+    tracked_digest(project, path).map_err(|error| failed!("cannot run git for {}: {error}", path.display()))
 }
 
 fn is_missing(path: &Path) -> bool {
@@ -352,7 +351,7 @@ impl SettledHome {
             } else {
                 format!("the files that Git tracks in {key} differ from those that were deployed in {place}")
             };
-            return Err(Failure::Failed(format!("{}\nnext: {next}", printable(&problem))));
+            return Err(failed!("{}\nnext: {next}", printable(&problem)));
         }
         stack.set_home_path(&path.name, &known);
         // Only the home can take a snapshot of data that no service writes to any more.

@@ -93,10 +93,10 @@ pub async fn check_paths(
 fn report(app: &App, warnings: &[String], problems: &[String], accepts_change: bool) -> Result<(), Failure> {
     if !(problems.is_empty() || accepts_change) {
         let lines: Vec<_> = problems.iter().map(|problem| printable(problem)).collect();
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "{}\nnext: correct this, or add --accept-storage-change if no service needs those writes",
             lines.join(";\n")
-        )));
+        ));
     }
     for warning in warnings.iter().chain(problems) {
         app.terminal.print_stderr(&printable(&format!("warning: {warning}")));

@@ -42,13 +42,13 @@ pub async fn check_source_files(app: &App, stack: &Stack) -> Result<(), Failure>
                 let mount = mounts.iter().find(|mount| Path::new(&mount.target) == Path::new(&volume.target));
                 let path = paths.iter().find(|path| mount.is_some_and(|mount| mount.source == path.name));
                 if let Some(file) = path.and_then(|path| diverged_file(path, &volume.conflicts)) {
-                    return Err(Failure::Failed(format!(
+                    return Err(failed!(
                         "{} runs without your latest source files in {}, because a container has also changed {}\nnext: \
                          empty that file in the container, or list it in .gitignore; then run skein compose restart",
                         instance.name,
                         volume.target,
                         printable(&file.display().to_string())
-                    )));
+                    ));
                 }
             }
         }

@@ -56,33 +56,30 @@ impl LoginArgs {
         let incomplete = || {
             // A token must not appear in logs.
             let typed = if self.token.starts_with("sk") { "this" } else { &self.token };
-            Failure::Usage(format!(
+            usage!(
                 "{typed} is not a complete login: expected skl_...@HOST:PORT\n\
                  next: ask an admin to run skein user login NAME; to log in to an image registry, use skein \
                  secret set registry.HOST, or docker login on each node"
-            ))
+            )
         };
         let (token, addresses) = self.token.split_once('@').ok_or_else(incomplete)?;
-        let token = token.parse::<TokenText>().map_err(|error| Failure::Usage(format!("{error}")))?;
+        let token = token.parse::<TokenText>().map_err(|error| usage!("{error}"))?;
         match token.purpose {
             TokenPurpose::Login => {}
             TokenPurpose::Join => {
-                return Err(Failure::Usage(
+                return Err(usage!(
                     "this is a join token, which adds a machine to the cluster\n\
                      next: skein join skj_...@HOST:PORT"
-                        .to_owned(),
                 ));
             }
             TokenPurpose::Unlock => {
-                return Err(Failure::Usage(
+                return Err(usage!(
                     "this is an unlock key for a master\nnext: run skein cluster unlock on that master's machine"
-                        .to_owned(),
                 ));
             }
             TokenPurpose::Api => {
-                return Err(Failure::Usage(
+                return Err(usage!(
                     "this is an API token, not a login token\nnext: set SKEIN_TOKEN and SKEIN_CLUSTER_PIN"
-                        .to_owned(),
                 ));
             }
         }
@@ -96,8 +93,7 @@ impl LoginArgs {
     /// When the token or an address is invalid.
     pub fn target(&self) -> Result<ConnectionTarget, Failure> {
         let (token, addresses) = self.parse()?;
-        let pin =
-            token.pin.ok_or_else(|| Failure::Usage("the token does not identify a cluster".to_owned()))?;
+        let pin = token.pin.ok_or_else(|| usage!("the token does not identify a cluster"))?;
         let access = ClientCredentials::encrypted(pin, None).map_err(Failure::Failed)?;
         Ok(ConnectionTarget { addresses, access })
     }

@@ -101,10 +101,10 @@ async fn save(app: &App, file: &Path) -> Result<(), Failure> {
     }
     let header = verify_and_commit(staged, &path).map_err(|error| match error {
         BackupError::Io(error) => unwritable(file, &error),
-        error => Failure::Failed(format!(
+        error => failed!(
             "the backup download is incomplete: {error}; {} was not written\nnext: retry the command",
             file.display()
-        )),
+        ),
     })?;
     let size = fs::metadata(&path).map_or(0, |metadata| metadata.len());
     app.report(&format!("{} saved: revision {}, {}\n", file.display(), header.revision, text::bytes(size)))?;
@@ -118,7 +118,7 @@ async fn save(app: &App, file: &Path) -> Result<(), Failure> {
 }
 
 fn unwritable(file: &Path, error: &io::Error) -> Failure {
-    Failure::Failed(format!("failed to write {}: {error}", file.display()))
+    failed!("failed to write {}: {error}", file.display())
 }
 
 /// Creates a temporary file next to the target.
@@ -155,10 +155,10 @@ async fn verify(app: &App, args: &VerifyArgs) -> Result<(), Failure> {
         app.terminal.print_stderr(&rule.to_string());
     }
     let count = text::count(broken.len(), "invariant");
-    Err(Failure::Failed(format!(
+    Err(failed!(
         "{} is complete, but its state violates {count}. It can still be restored.",
         args.file.display()
-    )))
+    ))
 }
 
 fn explained(file: &Path, error: &BackupError) -> String {

@@ -204,7 +204,7 @@ async fn list(app: &App) -> Result<(), Failure> {
 fn read(app: &App, file: &Path) -> Result<Vec<PoolSpec>, Failure> {
     let name = file.display().to_string();
     let text = files::read_text_argument(&app.folder, file, files::MAX_TEXT_BYTES);
-    let text = text.map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
+    let text = text.map_err(|error| usage!("{name}: {error}"))?;
     compose::pools(&name, &text).map_err(Failure::File)
 }
 

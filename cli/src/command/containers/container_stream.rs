@@ -71,7 +71,7 @@ async fn next(answers: &mut Streaming<v1::ExecResponse>) -> Result<Option<Said>,
 fn lost(status: &Status) -> Failure {
     match status.get_error_details().error_info() {
         Some(_) => status.clone().into(),
-        None => Failure::Failed(format!("the connection to the cluster was lost ({})", status.message())),
+        None => failed!("the connection to the cluster was lost ({})", status.message()),
     }
 }
 

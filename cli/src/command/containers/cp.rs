@@ -85,10 +85,10 @@ impl<'a> CopyLocation<'a> {
 pub async fn run(app: &App, args: CpArgs) -> Result<(), Failure> {
     match (CopyLocation::parse(&args.source), CopyLocation::parse(&args.destination)) {
         (CopyLocation::Container { .. }, CopyLocation::Container { .. }) => {
-            Err(Failure::Usage("copying between containers is not supported".to_owned()))
+            Err(usage!("copying between containers is not supported"))
         }
         (_, CopyLocation::Container { target, path: "" }) => {
-            Err(Failure::Usage(format!("a path is missing after the colon, as in {target}:/srv")))
+            Err(usage!("a path is missing after the colon, as in {target}:/srv"))
         }
         (CopyLocation::Container { target, path }, to) => {
             let mut source = CopySource::new(path)?;
@@ -119,9 +119,7 @@ pub async fn run(app: &App, args: CpArgs) -> Result<(), Failure> {
             app.terminal.note(&copied_to(copied, &format!("{instance}:{path}")));
             Ok(())
         }
-        _ => Err(Failure::Usage(
-            "either the source or the destination must be in a container: INSTANCE:PATH".to_owned(),
-        )),
+        _ => Err(usage!("either the source or the destination must be in a container: INSTANCE:PATH")),
     }
 }
 
@@ -139,7 +137,7 @@ struct CopySource {
 impl CopySource {
     fn new(path: &str) -> Result<Self, Failure> {
         if path.is_empty() {
-            return Err(Failure::Usage("a path is missing after the colon".to_owned()));
+            return Err(usage!("a path is missing after the colon"));
         }
         let (folder, is_content) = match path.strip_suffix("/.") {
             Some(folder) => (folder, true),
@@ -163,7 +161,7 @@ async fn follow_links(app: &App, target: &str, mut path: String) -> Result<Strin
         let Some(link) = link.await.map_err(|error| failed(path.as_ref(), &error))? else { return Ok(path) };
         path = Path::new(&path).with_file_name(link).display().to_string();
     }
-    Err(Failure::Failed(format!("{path}: too many levels of symbolic links")))
+    Err(failed!("{path}: too many levels of symbolic links"))
 }
 
 /// Copies to `to`, or to standard output as an archive. Returns the size of the files.
@@ -208,9 +206,7 @@ async fn upload(
             destination_name(&found, from, (*is_content, *is_folder), path)?
         }
         None if !found.is_folder => {
-            return Err(Failure::Failed(format!(
-                "the destination {target}:{path} must be an existing directory"
-            )));
+            return Err(failed!("the destination {target}:{path} must be an existing directory"));
         }
         None => PathBuf::new(),
     };
@@ -249,16 +245,16 @@ fn destination_name(
         return Ok(PathBuf::from(real.file_name().unwrap_or_default()));
     }
     if found.exists && is_folder {
-        return Err(Failure::Failed(format!("cannot copy a directory to the file {path}")));
+        return Err(failed!("cannot copy a directory to the file {path}"));
     }
     if !is_folder && path.ends_with('/') {
-        return Err(Failure::Failed(format!("the destination directory {path} does not exist")));
+        return Err(failed!("the destination directory {path} does not exist"));
     }
     Ok(PathBuf::from(&found.name))
 }
 
 fn failed(path: &Path, error: &io::Error) -> Failure {
-    Failure::Failed(format!("{}: {error}", path.display()))
+    failed!("{}: {error}", path.display())
 }
 
 /// Runs blocking file I/O on a separate thread.

@@ -122,7 +122,7 @@ pub fn exit_with(code: i32) -> Result<(), Failure> {
 impl ProcessArgs {
     pub fn overrides(&self, app: &App, command: &[String]) -> Result<v1::ProcessOverrides, Failure> {
         if self.tty && self.interactive && !mode::is_terminal() {
-            return Err(Failure::Usage("standard input is not a terminal: omit -t".to_owned()));
+            return Err(usage!("standard input is not a terminal: omit -t"));
         }
         let variable = |text: &String| match text.split_once('=') {
             Some((name, value)) => Some((name.to_owned(), value.to_owned())),
@@ -177,8 +177,7 @@ pub async fn connect(
             async move { api::instances(channel).exec(ReceiverStream::new(stream)).await }
         })
         .await?;
-    let requests =
-        sender.into_inner().ok_or_else(|| Failure::Failed("no master was contacted".to_owned()))?;
+    let requests = sender.into_inner().ok_or_else(|| failed!("no master was contacted"))?;
     Ok((requests, answers))
 }
 
@@ -219,9 +218,7 @@ fn lost(status: Status) -> Failure {
         return status.into();
     }
     let why = status.message();
-    Failure::Failed(format!(
-        "the connection to the cluster was lost, and the command may still be running ({why})"
-    ))
+    failed!("the connection to the cluster was lost, and the command may still be running ({why})")
 }
 
 /// Sends standard input. Never returns, because output may continue after the end of the input.

@@ -188,7 +188,7 @@ async fn latest_run(app: &App, job: &Service) -> Result<Source, Failure> {
     let runs = app.api.runs(&job.id).await?;
     let Some(run) = runs.into_iter().max_by_key(order_of_runs) else {
         let name = name(job);
-        return Err(Failure::Failed(format!("{name} has not run yet\nnext: skein job run {name}")));
+        return Err(failed!("{name} has not run yet\nnext: skein job run {name}"));
     };
     app.terminal.note(&format!("the latest run is {}", name(&run)));
     Ok(Source::Service(run.id))

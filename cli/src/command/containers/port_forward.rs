@@ -99,7 +99,7 @@ async fn listen(args: &PortForwardArgs, ports: PortPair) -> Result<TcpListener, 
             }
             _ => String::new(),
         };
-        Failure::Failed(format!("cannot listen on {address}: {error}{next}"))
+        failed!("cannot listen on {address}: {error}{next}")
     })
 }
 

@@ -108,7 +108,7 @@ pub async fn start(app: &App, request: v1::RunOneOffRequest) -> Result<Service, 
     for warning in &response.warnings {
         app.terminal.print_stderr(&format!("warning: {}", printable(warning)));
     }
-    response.run.ok_or_else(|| Failure::Failed("the master's response has no run".to_owned()))
+    response.run.ok_or_else(|| failed!("the master's response has no run"))
 }
 
 /// Returns the ID of the container once its process has started; `None` = the job is still waiting.
@@ -158,16 +158,16 @@ async fn attend(app: &App, job: &Service, args: &RunOptions, keep: &mut bool) ->
     let name = name(job);
     let created = timeout(args.wait_timeout, wait_for(app, job, |one| phase(one) >= Phase::Starting)).await;
     let limit = humantime::format_duration(args.wait_timeout);
-    let instance = created.map_err(|_| Failure::Failed(format!("{name} did not start within {limit}")))??;
+    let instance = created.map_err(|_| failed!("{name} did not start within {limit}"))??;
     match phase(&instance) {
         Phase::Starting => {}
         Phase::Rejected => return outcome(&instance),
         _ => {
             *keep = true;
-            return Err(Failure::Failed(format!(
+            return Err(failed!(
                 "{name} started on {} without waiting for skein\nnext: skein logs -f {name}",
                 instance.node_name
-            )));
+            ));
         }
     }
     let to = ConnectTo::MainProcess(v1::MainProcess::default());
@@ -182,7 +182,7 @@ async fn attend(app: &App, job: &Service, args: &RunOptions, keep: &mut bool) ->
         return streamed;
     }
     let ended = timeout(REPORTED_WITHIN, wait_for(app, job, has_terminated)).await;
-    outcome(&ended.map_err(|_| Failure::Failed(format!("{name} did not report an exit code")))??)
+    outcome(&ended.map_err(|_| failed!("{name} did not report an exit code"))??)
 }
 
 /// `None` = the process has not started.
@@ -193,7 +193,7 @@ fn exit_code(instance: &Instance) -> Option<i64> {
 fn outcome(instance: &Instance) -> Result<(), Failure> {
     match exit_code(instance) {
         Some(code) => exec::exit_with(code.try_into().unwrap_or(1)),
-        None => Err(Failure::Failed(format!("{} failed: {}", instance.name, message(instance)))),
+        None => Err(failed!("{} failed: {}", instance.name, message(instance))),
     }
 }
 

@@ -179,7 +179,7 @@ pub async fn run(app: &App, command: AlertCommand) -> Result<(), Failure> {
         AlertCommand::Test(args) => each(app, &args.receivers, |receiver| async move {
             match app.api.test_receiver(&receiver).await? {
                 problem if problem.is_empty() => app.report(&format!("{receiver} received the test alert\n")),
-                problem => Err(Failure::Failed(format!("failed to deliver the test alert: {problem}"))),
+                problem => Err(failed!("failed to deliver the test alert: {problem}")),
             }
         })
         .await
@@ -223,9 +223,7 @@ async fn rules(app: &App, wanted: &[String]) -> Result<(), Failure> {
         let names: Vec<String> = rules.iter().map(name).collect();
         let meant = suggest::did_you_mean(missing, names.iter().map(String::as_str));
         let meant = meant.map(|question| format!("\n{question}")).unwrap_or_default();
-        return Err(Failure::Failed(format!(
-            "rule {missing} does not exist{meant}\nnext: skein alert rules"
-        )));
+        return Err(failed!("rule {missing} does not exist{meant}\nnext: skein alert rules"));
     }
     let rules: Vec<v1::RuleStatus> = rules.into_iter().filter(is_wanted).collect();
     app.print_list(&rules)?;
@@ -240,7 +238,7 @@ async fn rules(app: &App, wanted: &[String]) -> Result<(), Failure> {
 async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
     let shown = args.file.display().to_string();
     let text = files::read_text_argument(&app.folder, &args.file, files::MAX_TEXT_BYTES);
-    let text = text.map_err(|error| Failure::Usage(format!("{shown}: {error}")))?;
+    let text = text.map_err(|error| usage!("{shown}: {error}"))?;
     let file = AlertFile::read(&shown, &text).map_err(Failure::File)?;
     for warning in file.warnings() {
         app.terminal.print_stderr(&warning.to_string());

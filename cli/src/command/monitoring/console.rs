@@ -87,9 +87,7 @@ async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
         result => result,
     };
     listener.map_err(|error| {
-        Failure::Failed(format!(
-            "cannot listen on 127.0.0.1:{first}: {error}; choose another port with --port"
-        ))
+        failed!("cannot listen on 127.0.0.1:{first}: {error}; choose another port with --port")
     })
 }
 
@@ -123,9 +121,7 @@ async fn print_shared_link(app: &App, url: &str) -> Result<(), Failure> {
 async fn configured_origin(app: &App) -> Result<String, Failure> {
     let console = app.api.cluster_config().await?.config.and_then(|config| config.console);
     let Some(host) = console.map(|console| console.host).filter(|host| !host.is_empty()) else {
-        return Err(Failure::Usage(
-            "console.host is not set: specify the console's address with --link URL".to_owned(),
-        ));
+        return Err(usage!("console.host is not set: specify the console's address with --link URL"));
     };
     let port =
         app.api.masters.addresses().iter().find_map(|address| address.rsplit_once(':')?.1.parse().ok());

@@ -110,9 +110,8 @@ fn request(args: &QueryArgs) -> Result<QueryMetricsRequest, Failure> {
     let end = args.until.map(|until| until.resolve(now));
     let range =
         args.since.map_or(Ok(DEFAULT_RANGE), |since| end.unwrap_or(now).duration_since(since.resolve(now)));
-    let range = range.map_err(|_| {
-        Failure::Usage("--since must be earlier than --until, as in --since 2d --until 1d".to_owned())
-    })?;
+    let range =
+        range.map_err(|_| usage!("--since must be earlier than --until, as in --since 2d --until 1d"))?;
     Ok(QueryMetricsRequest {
         expression: args.expression.clone(),
         range: Some(duration_to_wire(range)),

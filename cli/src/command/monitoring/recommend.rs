@@ -32,9 +32,7 @@ pub async fn run(app: &App, args: RecommendArgs) -> Result<(), Failure> {
     let stack = args.stack.unwrap_or_default();
     let found = app.api.recommendations(&stack).await?;
     if found.services.is_empty() && !stack.is_empty() {
-        return Err(Failure::Usage(format!(
-            "stack {stack} does not exist, or has only jobs; see skein stack ls"
-        )));
+        return Err(usage!("stack {stack} does not exist, or has only jobs; see skein stack ls"));
     }
     let rows: Vec<_> = found.services.into_iter().map(SizeRow).collect();
     if args.compose {

@@ -51,10 +51,9 @@ impl InputFile {
     /// Reads text in any supported encoding, which may be compressed with gzip.
     fn read(path: &Path) -> Result<Self, Failure> {
         let name = path.display().to_string();
-        let bytes = files::read(path, MAX_BYTES)
-            .and_then(decompress)
-            .map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
-        let text = encoding::decode(&bytes).map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
+        let bytes =
+            files::read(path, MAX_BYTES).and_then(decompress).map_err(|error| usage!("{name}: {error}"))?;
+        let text = encoding::decode(&bytes).map_err(|error| usage!("{name}: {error}"))?;
         Ok(Self { name, text })
     }
 

@@ -89,12 +89,10 @@ pub async fn run(app: &App, command: ConfigCommand) -> Result<(), Failure> {
         ConfigCommand::Inspect(args) => {
             let config = app.api.config(&args.config).await?;
             match config.spec {
-                Some(spec) if args.content && spec.content == REDACTED.as_bytes() => {
-                    Err(Failure::Failed(format!(
-                        "only users who may change config {} or its services can read it\nnext: skein whoami",
-                        spec.name
-                    )))
-                }
+                Some(spec) if args.content && spec.content == REDACTED.as_bytes() => Err(failed!(
+                    "only users who may change config {} or its services can read it\nnext: skein whoami",
+                    spec.name
+                )),
                 Some(spec) if args.content => Ok(app.terminal.print_bytes(&spec.content)?),
                 _ => app.print_one(&config),
             }
@@ -116,7 +114,7 @@ fn name(config: &Config) -> &str {
 async fn create(app: &App, args: CreateArgs) -> Result<(), Failure> {
     let file = args.file.display();
     let content = files::read_argument(&app.folder, &args.file, MAX_CONFIG_BYTES as u64);
-    let content = content.map_err(|error| Failure::Usage(format!("{file}: {error}")))?;
+    let content = content.map_err(|error| usage!("{file}: {error}"))?;
     let labels = parse_labels(&args.label);
     let spec = ConfigSpec { name: args.name, labels, content: content.into() };
     let made = app.api.create_config(v1::ConfigSpec::from(&spec)).await?;

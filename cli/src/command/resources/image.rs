@@ -102,9 +102,9 @@ fn select(known: &[Image], wanted: &str) -> Result<Vec<String>, Failure> {
     };
     let found: Vec<_> = known.iter().filter(matches).collect();
     match found.first() {
-        None => Err(Failure::Failed(format!("image {wanted} does not exist\nnext: skein image ls"))),
+        None => Err(failed!("image {wanted} does not exist\nnext: skein image ls")),
         Some(first) if found.iter().any(|image| image.stack != first.stack) => {
-            Err(Failure::Usage(format!("several stacks have an image {wanted}: add --stack")))
+            Err(usage!("several stacks have an image {wanted}: add --stack"))
         }
         Some(_) => Ok(found.into_iter().map(|image| image.reference.clone()).collect()),
     }

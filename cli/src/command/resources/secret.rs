@@ -79,7 +79,7 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
     let what = format!("value for {}", args.name);
     let content = read_secret_input(app, &args.file, &what, MAX_SECRET_BYTES as u64).await?;
     if content.is_empty() {
-        return Err(Failure::Usage(format!("{}: the content is empty, so nothing was changed", args.name)));
+        return Err(usage!("{}: the content is empty, so nothing was changed", args.name));
     }
     let labels = parse_labels(&args.label);
     let (secret, changed) = app.api.set_secret(&args.name, labels, content, false).await?;
@@ -103,7 +103,7 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
 /// # Errors
 /// When the file cannot be read, or is larger than `limit`.
 pub async fn read_secret_input(app: &App, file: &Path, what: &str, limit: u64) -> Result<Vec<u8>, Failure> {
-    let wrong = |error: &dyn std::fmt::Display| Failure::Usage(format!("{}: {error}", file.display()));
+    let wrong = |error: &dyn std::fmt::Display| usage!("{}: {error}", file.display());
     let is_standard_input = file == Path::new("-");
     let hidden =
         if is_standard_input { ModeGuard::without_echo().map_err(|error| wrong(&error))? } else { None };

@@ -291,18 +291,12 @@ async fn find(app: &App, args: &VolumeArgs) -> Result<Volume, Failure> {
         (Some(last), others) => {
             let nodes: Vec<_> = others.iter().copied().chain([last]).map(|one| one.node.as_str()).collect();
             let nodes = nodes.join(", ");
-            Err(Failure::Usage(format!(
-                "{} exists on multiple nodes ({nodes}); choose one with --node",
-                args.name
-            )))
+            Err(usage!("{} exists on multiple nodes ({nodes}); choose one with --node", args.name))
         }
         (None, _) => {
             let meant = suggest::did_you_mean(&args.name, listed.iter().map(|volume| volume.name.as_str()));
             let meant = meant.map(|question| format!("\n{question}")).unwrap_or_default();
-            Err(Failure::Failed(format!(
-                "volume {} not found on any connected node{meant}\nnext: skein volume ls",
-                args.name
-            )))
+            Err(failed!("volume {} not found on any connected node{meant}\nnext: skein volume ls", args.name))
         }
     }
 }
@@ -369,7 +363,7 @@ pub async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<(), F
         [only] if count == 1 => Err(Failure::Failed(only.clone())),
         _ => {
             failures.iter().for_each(|failure| app.terminal.print_stderr(failure));
-            Err(Failure::Failed(format!("{} of {count} backups failed", failures.len())))
+            Err(failed!("{} of {count} backups failed", failures.len()))
         }
     }
 }
@@ -437,5 +431,5 @@ async fn verify(app: &App) -> Result<(), Failure> {
 }
 
 fn ended_early(next: &str) -> Failure {
-    Failure::Failed(format!("the result is unknown because the leader changed\nnext: {next}"))
+    failed!("the result is unknown because the leader changed\nnext: {next}")
 }

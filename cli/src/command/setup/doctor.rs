@@ -75,7 +75,7 @@ pub async fn run(app: &App) -> Result<(), Failure> {
     }
     match results.iter().filter(|result| result.status == Failed).count() {
         0 => Ok(()),
-        count => Err(Failure::Failed(format!("{} failed", text::count(count, "check")))),
+        count => Err(failed!("{} failed", text::count(count, "check"))),
     }
 }
 

@@ -48,16 +48,15 @@ pub async fn run(terminal: &Terminal, timeout: Duration, args: &InitArgs) -> Res
     source.map_or(Ok(()), |source| source.check(&host))?;
     let is_new = !host.has_master();
     if is_new && host.has_node() {
-        return Err(Failure::Usage(
+        return Err(usage!(
             "this machine is already a node of a cluster\n\
              next: run skein join with a master token to make it a master there, or run skein leave first"
-                .to_owned(),
         ));
     }
     let key = host.master.data_dir().join("cluster.key");
     if !is_new && !key.exists() && !key.with_file_name("tls-only").exists() {
-        return Err(Failure::Usage(
-            "this machine is already a master of a plaintext cluster\nnext: skein cluster status".to_owned(),
+        return Err(usage!(
+            "this machine is already a master of a plaintext cluster\nnext: skein cluster status"
         ));
     }
     if is_new {

@@ -68,9 +68,8 @@ pub async fn run(terminal: &Terminal, timeout: Duration, args: &JoinArgs) -> Res
     let (args, target) = (&args.machine, format!("{token}@{}", masters.join(",")));
     let mut host = Installation::lock()?;
     if host.belongs_elsewhere(pin) {
-        return Err(Failure::Usage(
+        return Err(usage!(
             "this machine belongs to another cluster\nnext: run skein leave, then repeat this command"
-                .to_owned(),
         ));
     }
     let access = ClientCredentials::encrypted(pin, None).map_err(Failure::Failed)?;
@@ -88,14 +87,13 @@ pub async fn run(terminal: &Terminal, timeout: Duration, args: &JoinArgs) -> Res
     let address = own_address(terminal, args.address(&host), &masters)?;
     let master = offer.as_ref().map_or(host.has_master(), |offer| offer.kind() == TokenKind::Master);
     if args.master_only && !master {
-        return Err(Failure::Usage(
+        return Err(usage!(
             "--master-only requires a master token\nnext: on a master, run skein cluster join-token master"
-                .to_owned(),
         ));
     }
     if behind_nat && master {
-        return Err(Failure::Usage(
-            "a master cannot be behind NAT\nnext: on a master, run skein cluster join-token node".to_owned(),
+        return Err(usage!(
+            "a master cannot be behind NAT\nnext: on a master, run skein cluster join-token node"
         ));
     } else if behind_nat {
         host.agent.settings.set("behind-nat", true);
@@ -137,15 +135,15 @@ fn own_address(terminal: &Terminal, given: Option<String>, masters: &[String]) -
     if address::is_loopback(&address)
         && !masters.iter().all(|master| address::is_loopback(address::host_of(master)))
     {
-        return Err(Failure::Usage(format!(
+        return Err(usage!(
             "other machines cannot reach the loopback address {address}\nnext: pass another --address"
-        )));
+        ));
     }
     Ok(address)
 }
 
 fn parse(text: &str) -> Result<(TokenText, Digest, Vec<String>), Failure> {
-    let invalid = |cause: &str| Failure::Usage(format!("{cause}\n{NEW_TOKEN}"));
+    let invalid = |cause: &str| usage!("{cause}\n{NEW_TOKEN}");
     let (token, masters) = text
         .trim()
         .split_once('@')
@@ -159,20 +157,18 @@ fn parse(text: &str) -> Result<(TokenText, Digest, Vec<String>), Failure> {
 /// Replaces the usual advice, which is about logins and contexts.
 fn explain(failure: Failure) -> Failure {
     match failure {
-        Failure::Refused(rejection) if rejection.reason == "INVALID_TOKEN" => Failure::Failed(format!(
+        Failure::Refused(rejection) if rejection.reason == "INVALID_TOKEN" => failed!(
             "the token has expired, was revoked, has no uses left, or is older than this node's \
              removal\n{NEW_TOKEN}"
-        )),
-        Failure::Refused(rejection) => Failure::Failed(format!(
+        ),
+        Failure::Refused(rejection) => failed!(
             "the masters cannot check the token: {}\nnext: run skein doctor on a master",
             rejection.message
-        )),
+        ),
         Failure::Unreachable(attempts)
             if attempts.iter().any(|attempt| attempt.reason == MasterProblem::OTHER_CLUSTER) =>
         {
-            Failure::Failed(format!(
-                "the address after @ is not an API port of the token's cluster\n{NEW_TOKEN}"
-            ))
+            failed!("the address after @ is not an API port of the token's cluster\n{NEW_TOKEN}")
         }
         Failure::Unreachable(attempts) => Failure::JoinUnreachable(attempts),
         other => other,

@@ -113,7 +113,7 @@ impl Daemon<'_> {
 
     fn start(&self, arguments: &[String]) -> Result<(), Failure> {
         let path = binaries::find(self.program)?;
-        let failed = |error: &io::Error| Failure::Failed(format!("{}: {error}", path.display()));
+        let failed = |error: &io::Error| failed!("{}: {error}", path.display());
         let log = OpenOptions::new().create(true).append(true).open(self.log_file());
         let log = log.map_err(|error| failed(&error))?;
         let errors: File = log.try_clone().map_err(|error| failed(&error))?;
@@ -137,7 +137,7 @@ impl Daemon<'_> {
 
     async fn stop(&self) -> Result<bool, Failure> {
         let Some(pid) = self.running() else { return Ok(false) };
-        let failed = |reason: &str| Failure::Failed(format!("{} did not stop: {reason}", self.program));
+        let failed = |reason: &str| failed!("{} did not stop: {reason}", self.program);
         kill_process(pid, Signal::TERM).map_err(|error| failed(&error.to_string()))?;
         let poller = Poller::start(LOOK_EVERY, ENDED_WITHIN);
         while self.running().is_some() {
@@ -156,12 +156,12 @@ fn folder(given: Option<&PathBuf>, environment: &BTreeMap<String, String>) -> Re
     let folder = given
         .cloned()
         .or_else(|| Some(state?.join("skein")))
-        .ok_or_else(|| Failure::Usage("HOME is not set\nnext: skein up --data-dir DIR".to_owned()))?;
+        .ok_or_else(|| usage!("HOME is not set\nnext: skein up --data-dir DIR"))?;
     std::path::absolute(&folder).map_err(|error| in_folder(&folder, &error))
 }
 
 fn in_folder(folder: &Path, error: &io::Error) -> Failure {
-    Failure::Failed(format!("{}: {error}", folder.display()))
+    failed!("{}: {error}", folder.display())
 }
 
 /// Creates the data directory, readable only by this user, and locks it so that the daemons are not started twice.
@@ -173,9 +173,9 @@ fn lock(folder: &Path) -> Result<File, Failure> {
     let lock = create().map_err(|error| in_folder(folder, &error))?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
-        Err(_) => Err(Failure::Usage(
-            "another skein up is already starting this cluster\nnext: wait for it to finish".to_owned(),
-        )),
+        Err(_) => {
+            Err(usage!("another skein up is already starting this cluster\nnext: wait for it to finish"))
+        }
     }
 }
 
@@ -188,10 +188,10 @@ fn own_address(args: &UpArgs, folder: &Path, is_fixed: bool) -> Result<SocketAdd
     let port = args.port.or(known.map(|known| known.port())).unwrap_or(PORT);
     let address = SocketAddr::new(ip, port);
     if let Some(known) = known.filter(|known| is_fixed && *known != address) {
-        return Err(Failure::Usage(format!(
+        return Err(usage!(
             "this machine is registered in its cluster as {known}, not as {address}\n\
              next: run skein up without --address and --port, or with another --data-dir"
-        )));
+        ));
     }
     fs::write(&file, address.to_string()).map_err(|error| in_folder(&file, &error))?;
     Ok(address)
@@ -210,18 +210,18 @@ fn role(joins: bool, folder: &Path) -> Result<MachineRole, Failure> {
     let has_master = folder.join("master").exists();
     let joining = folder.join(JOINING);
     match (joins, has_master) {
-        (true, true) => Err(Failure::Usage(format!(
+        (true, true) => Err(usage!(
             "this machine already has its own cluster, with data in {}\n\
              next: run skein down, then retry with another --data-dir",
             folder.display()
-        ))),
+        )),
         (true, false) => Ok(MachineRole::Node),
         (false, false) if folder.join(MEMBERSHIP).exists() => Ok(MachineRole::Node),
-        (false, false) if joining.exists() => Err(Failure::Usage(format!(
+        (false, false) if joining.exists() => Err(usage!(
             "this machine has not joined its cluster yet\n\
              next: retry skein up --join, or delete {} to create a cluster here",
             joining.display()
-        ))),
+        )),
         (false, _) => Ok(MachineRole::Master),
     }
 }
@@ -262,9 +262,7 @@ pub async fn up(
     let local = format!("unix:{}", socket.display());
     if args.join.is_some() {
         if agent.running().is_some() {
-            return Err(Failure::Usage(
-                "an agent is already running on this machine\nnext: skein down".to_owned(),
-            ));
+            return Err(usage!("an agent is already running on this machine\nnext: skein down"));
         }
         fs::write(folder.join(JOINING), "").map_err(|error| in_folder(&folder, &error))?;
     }
@@ -324,10 +322,7 @@ fn local_api(address: &str) -> ApiClient {
 /// Gives a new cluster address ranges that this machine does not use, before its agent routes them.
 async fn settle_ranges(api: &ApiClient, master: &Daemon<'_>, terminal: &Terminal) -> Result<(), Failure> {
     let ranges = RangeArgs::default().choose().map_err(|_| {
-        Failure::Usage(
-            "found no free private address range\nnext: skein down, then install the package and choose ranges with skein init"
-                .to_owned(),
-        )
+        usage!("found no free private address range\nnext: skein down, then install the package and choose ranges with skein init")
     })?;
     wait(&[master], async || api.status().await.is_ok_and(|status| !status.cluster_id.is_empty())).await?;
     ranges.apply(api, terminal).await
@@ -338,17 +333,14 @@ async fn wait(daemons: &[&Daemon<'_>], is_ready: impl AsyncFn() -> bool) -> Resu
     let poller = Poller::start(LOOK_EVERY, READY_WITHIN);
     loop {
         if let Some(ended) = daemons.iter().find(|daemon| daemon.running().is_none()) {
-            return Err(Failure::Failed(format!("{}: {}", ended.program, ended.last_log_line())));
+            return Err(failed!("{}: {}", ended.program, ended.last_log_line()));
         }
         if is_ready().await {
             return Ok(());
         }
         if !poller.again().await {
             let logs: Vec<_> = daemons.iter().map(|daemon| daemon.log_file().display().to_string()).collect();
-            return Err(Failure::Failed(format!(
-                "the node is not ready after {READY_WITHIN:?}: see {}",
-                logs.join(", ")
-            )));
+            return Err(failed!("the node is not ready after {READY_WITHIN:?}: see {}", logs.join(", ")));
         }
     }
 }

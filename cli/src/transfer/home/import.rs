@@ -26,11 +26,7 @@ use crate::{
 };
 
 fn refusal(problem: &str, next: &str) -> Failure {
-    Failure::Failed(format!(
-        "cannot move the project's home here: {}\nnext: {}",
-        printable(problem),
-        printable(next)
-    ))
+    failed!("cannot move the project's home here: {}\nnext: {}", printable(problem), printable(next))
 }
 
 fn run(command: &mut Command) -> io::Result<()> {

@@ -90,9 +90,7 @@ pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
         for config in [before.clone(), before] {
             configure(app, |_| config).await?;
         }
-        return Err(Failure::Failed(format!(
-            "cannot use {location}, so the settings stay as they were: {failure}"
-        )));
+        return Err(failed!("cannot use {location}, so the settings stay as they were: {failure}"));
     }
     let also = if after.uploads() { " and in the cluster" } else { "" };
     app.report(&(printable(&format!("backups enabled: {schedule}, stored in {location}{also}")) + "\n"))?;

@@ -217,8 +217,7 @@ fn exact_size(bytes: u64) -> String {
 
 fn reflect(config: Option<&ClusterConfig>) -> Result<DynamicMessage, Failure> {
     let bytes = config.map(Message::encode_to_vec).unwrap_or_default();
-    json::dynamic("ClusterConfig", &bytes)
-        .ok_or_else(|| Failure::Failed("failed to read the settings".to_owned()))
+    json::dynamic("ClusterConfig", &bytes).ok_or_else(|| failed!("failed to read the settings"))
 }
 
 /// # Errors
@@ -252,13 +251,12 @@ pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<(), Failure> {
 fn changed(config: Option<&ClusterConfig>, args: &ClusterConfigArgs) -> Result<ClusterConfig, Failure> {
     let mut config = reflect(config)?;
     let keys = keys(&config.descriptor(), &[]);
-    let mut write = |name: &str, text| {
-        key(&keys, name)?.write(&mut config, text).map_err(|why| Failure::Usage(format!("{name}: {why}")))
-    };
+    let mut write =
+        |name: &str, text| key(&keys, name)?.write(&mut config, text).map_err(|why| usage!("{name}: {why}"));
     for pair in &args.set {
-        let (name, value) = pair.split_once('=').ok_or_else(|| {
-            Failure::Usage(format!("--set {pair}: expected KEY=VALUE; --unset KEY restores the default"))
-        })?;
+        let (name, value) = pair
+            .split_once('=')
+            .ok_or_else(|| usage!("--set {pair}: expected KEY=VALUE; --unset KEY restores the default"))?;
         write(name, Some(value))?;
     }
     args.unset.iter().try_for_each(|name| write(name, None))?;
@@ -270,7 +268,7 @@ fn key<'a>(keys: &'a [SettingKey], name: &str) -> Result<&'a SettingKey, Failure
         let known: Vec<_> = keys.iter().map(|key| key.name.as_str()).collect();
         let meant = suggest::did_you_mean(name, known.iter().copied());
         let meant = meant.unwrap_or_else(|| format!("valid settings are {}", known.join(", ")));
-        Failure::Usage(format!("unknown setting {name}\n{meant}"))
+        usage!("unknown setting {name}\n{meant}")
     })
 }
 

@@ -151,7 +151,7 @@ pub async fn run(mut app: App, args: &CreateArgs) -> Result<(), Failure> {
 fn restore_secrets(app: &App, source: &RestoreSource) -> Result<Option<String>, Failure> {
     let Some(file) = &source.cluster_key_file else { return Ok(None) };
     let key = fs::read_to_string(app.folder.join(file))
-        .map_err(|error| Failure::Usage(format!("failed to read {}: {error}", file.display())))?;
+        .map_err(|error| usage!("failed to read {}: {error}", file.display()))?;
     let values = CREDENTIALS.map(|name| app.environment.get(name).map_or("", |value| value.trim()));
     Ok(Some(format!("{}\n{key}", values.join("\n"))))
 }
@@ -171,12 +171,12 @@ async fn choose_address(hosts: &[SshHost<'_>], machines: &[MachineFacts]) -> Res
         {
             let probe = ["cluster", "create", "--describe", &format!("--probe={address}")];
             if !parse::<bool>(host, &host.run("checking the private network", SKEIN, &probe).await?)? {
-                return Err(Failure::Failed(format!(
+                return Err(failed!(
                     "{host} cannot reach {} at its private address {address}\n\
                      next: if they share no private network, repeat the command with --address {public}; otherwise \
                      allow TCP 7070 and 7071 and UDP 7072 between them, and repeat it",
                     hosts[0]
-                )));
+                ));
             }
         }
     }
@@ -250,11 +250,9 @@ async fn describe(host: &SshHost<'_>) -> Result<Option<MachineFacts>, Failure> {
 }
 
 async fn describe_installed(host: &SshHost<'_>) -> Result<MachineFacts, Failure> {
-    describe(host).await?.ok_or_else(|| {
-        Failure::Usage(format!(
-            "{host}: Skein is not installed\nnext: repeat the command with --package FILE"
-        ))
-    })
+    describe(host)
+        .await?
+        .ok_or_else(|| usage!("{host}: Skein is not installed\nnext: repeat the command with --package FILE"))
 }
 
 /// Skips a member, because an upgrade restarts its master and must proceed one machine at a time.
@@ -408,8 +406,8 @@ impl<'a> RemoteMaster<'a> {
 
 fn parse<T: DeserializeOwned>(host: &SshHost<'_>, output: &str) -> Result<T, Failure> {
     serde_json::from_str(output).map_err(|error| {
-        Failure::Failed(format!(
+        failed!(
             "{host}: cannot parse the output of skein: {error}\nnext: use the same version here and there"
-        ))
+        )
     })
 }

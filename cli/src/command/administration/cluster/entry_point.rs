@@ -77,9 +77,7 @@ pub async fn run(app: &App, command: EntryPointCommand) -> Result<(), Failure> {
         EntryPointCommand::Status => status(app).await,
         EntryPointCommand::Test => {
             if app.api.entry_point().await?.config.is_none_or(|config| config.provider.is_empty()) {
-                return Err(Failure::Failed(
-                    "no provider is set\nnext: skein cluster entry-point set --help".to_owned(),
-                ));
+                return Err(failed!("no provider is set\nnext: skein cluster entry-point set --help"));
             }
             let (_, failed) = test_masters(app, TestEntryPointRequest::default()).await?;
             require_all(&failed)?;
@@ -105,7 +103,7 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
             .and_then(
                 |text| if text.trim().is_empty() { Err(std::io::Error::other("is empty")) } else { Ok(text) },
             )
-            .map_err(|error| Failure::Usage(format!("--secret-file {}: {error}", file.display())))
+            .map_err(|error| usage!("--secret-file {}: {error}", file.display()))
     };
     let content = args.secret_file.map(read).transpose()?;
     // A secret for each provider, so that none ever receives that of another.
@@ -134,10 +132,10 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
     if passed == 0 {
         let others =
             if config.names.len() > 1 { ", but some names may already lead to the nodes" } else { "" };
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "the provider failed, so the settings stay as they were{others}\n\
              next: fix the cause shown above, and repeat this command"
-        )));
+        ));
     }
     if let Some(content) = content {
         app.api.set_secret(&config.secret, BTreeMap::new(), content, false).await?;
@@ -204,11 +202,11 @@ fn require_all(failed: &[String]) -> Result<(), Failure> {
     if failed.is_empty() {
         return Ok(());
     }
-    Err(Failure::Failed(format!(
+    Err(failed!(
         "visitors do not follow the nodes while the leader is {}\n\
          next: fix the cause shown above, and run skein cluster entry-point test",
         failed.join(" or ")
-    )))
+    ))
 }
 
 async fn status(app: &App) -> Result<(), Failure> {

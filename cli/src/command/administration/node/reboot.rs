@@ -121,7 +121,7 @@ async fn follow(app: &App, mut open: Vec<PlannedReboot>) -> Result<(), Failure> 
         app.terminal.note(&format!("rebooted {nodes}"));
         return Ok(());
     }
-    Err(Failure::Failed(format!("skipped {} of {nodes}\n  {}", skipped.len(), skipped.join("\n  "))))
+    Err(failed!("skipped {} of {nodes}\n  {}", skipped.len(), skipped.join("\n  ")))
 }
 
 /// The only master that this command knows may be the one that is rebooting.

@@ -83,7 +83,7 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
     if operation.id.is_empty() {
         let prompts = !args.yes && io::stdin().is_terminal() && app.terminal.err_is_terminal;
         if prompts && !app.terminal.confirm(&format!("Retire {own}?")).await {
-            return Err(Failure::Failed("nothing was changed".to_owned()));
+            return Err(failed!("nothing was changed"));
         }
         app.on_interrupt("the retirement may have started; next: skein operation ls".to_owned());
         operation = app.api.retire_node(request).await?;
@@ -174,14 +174,14 @@ async fn removal_of_master(app: &App, operation: &Operation) {
 fn failure_of(app: &App, node: &str, step: &OperationStep) -> Failure {
     let (target, reason) = (&step.target, printable(&step.message));
     if step.kind() == OperationStepKind::RemoveMaster {
-        return Failure::Failed(format!(
+        return failed!(
             "{node} is removed, but its master is not: {reason}\nnext: skein cluster remove-master {target}"
-        ));
+        );
     }
     if step.state() == OperationState::Canceled {
-        return Failure::Failed(format!(
+        return failed!(
             "{node} was not retired: {reason}\nnext: run this command again, or skein node activate {node}"
-        ));
+        );
     }
     app.terminal.print_stderr(&format!(
         "{node} stays out of load balancers until you run skein node activate {node}"
@@ -195,10 +195,10 @@ fn failure_of(app: &App, node: &str, step: &OperationStep) -> Failure {
             format!("run this command again; skein node drain {node} --force stops the remaining instances")
         }
         OperationStepKind::RemoveNode => {
-            return Failure::Failed(format!(
+            return failed!(
                 "{node} is drained, but was not removed: {reason}\nnext: resolve that and run this command again, or \
                  abandon what remains with skein node rm {node} --force"
-            ));
+            );
         }
         _ => return moves::failure_of(step),
     };

@@ -47,7 +47,7 @@ pub async fn run(app: &App, args: &CheckArgs) -> Result<(), Failure> {
     let spec = app.api.pool(check.pool).await?.spec.unwrap_or_default();
     let provider = spec.provider.and_then(|provider| provider.provider);
     if let Some(Provider::Static(_)) = provider {
-        return Err(Failure::Usage(format!("pool {} is static and cannot create machines", spec.name)));
+        return Err(usage!("pool {} is static and cannot create machines", spec.name));
     }
     let pool = check.wait("list", |pool| pool.listed_at.is_some()).await?;
     // Hetzner has a price for every type that it offers.
@@ -194,7 +194,7 @@ impl PoolCheck<'_> {
 
     fn failed(&self, step: &str, why: &str, remedy: &str) -> Failure {
         let why = why.trim_start_matches("create: ");
-        Failure::Failed(format!("pool {}: the step {step} failed: {why}\nnext: {remedy}", self.pool))
+        failed!("pool {}: the step {step} failed: {why}\nnext: {remedy}", self.pool)
     }
 }
 

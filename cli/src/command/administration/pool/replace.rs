@@ -52,9 +52,7 @@ pub async fn run(app: &App, ReplaceArgs { pool: name, detach, cancel }: &Replace
             ["replacement", "drain", "machines"].into_iter().find_map(|kind| pool.obstacles.get(kind));
         let budget = pool.obstacles.get("budget").filter(|_| is_below_minimum(&pool));
         if let Some(why) = obstacle.or(budget).or(trouble) {
-            return Err(Failure::Failed(format!(
-                "pool {name}: {why}\nnext: once that is resolved, {continues}"
-            )));
+            return Err(failed!("pool {name}: {why}\nnext: once that is resolved, {continues}"));
         }
         sleep(POLL_EVERY).await;
         pool = app.api.pool(name).await?;
@@ -66,7 +64,7 @@ pub async fn run(app: &App, ReplaceArgs { pool: name, detach, cancel }: &Replace
         shown = history;
     }
     if pool.nodes.iter().any(|node| old.contains(&node.name)) {
-        return Err(Failure::Failed(format!("pool {name}: the replacement was canceled")));
+        return Err(failed!("pool {name}: the replacement was canceled"));
     }
     app.print_done(&pool, &format!("pool {name}: the old machines are gone; machines now: {}", pool.staying))
 }

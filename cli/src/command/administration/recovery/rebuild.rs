@@ -35,18 +35,14 @@ pub struct RebuildArgs {
 pub async fn run(app: &App, args: &RebuildArgs) -> Result<(), Failure> {
     let prompts = !args.yes && !args.rehearsal && io::stdin().is_terminal() && app.terminal.err_is_terminal;
     if prompts && !app.terminal.confirm("This cluster takes over the backups. Is the original gone?").await {
-        return Err(Failure::Failed(
-            "nothing was changed\nnext: skein recovery rebuild --rehearsal".to_owned(),
-        ));
+        return Err(failed!("nothing was changed\nnext: skein recovery rebuild --rehearsal"));
     }
     let listed = app.api.volume_backups("", false).await?;
     for (location, cause) in &listed.unreadable_locations {
         app.terminal.print_stderr(&printable(&format!("warning: cannot read {location}: {cause}")));
     }
     if listed.backups.is_empty() && !listed.unreadable_locations.is_empty() {
-        return Err(Failure::Failed(
-            "no backup was found\nnext: fix the cause, and repeat this command".to_owned(),
-        ));
+        return Err(failed!("no backup was found\nnext: fix the cause, and repeat this command"));
     }
     app.api
         .finish_recovery(FinishRecoveryRequest { resume_backups: !args.rehearsal, ..Default::default() })
@@ -100,8 +96,8 @@ async fn restore_nodes(app: &App, waits: bool) -> Result<(), Failure> {
     outcome?;
     match failures {
         0 => Ok(()),
-        count => Err(Failure::Failed(format!(
+        count => Err(failed!(
             "{count} replicas were not restored, and keep waiting\nnext: fix the causes above, and repeat this command"
-        ))),
+        )),
     }
 }

@@ -53,7 +53,6 @@ impl LogProblems {
 
     pub fn failure(&self) -> Option<Failure> {
         let names: Vec<&str> = self.incomplete.iter().map(String::as_str).collect();
-        (!names.is_empty())
-            .then(|| Failure::Failed(format!("failed to read the logs for {}", names.join(", "))))
+        (!names.is_empty()).then(|| failed!("failed to read the logs for {}", names.join(", ")))
     }
 }

@@ -46,8 +46,7 @@ pub async fn run(app: &App, args: AddArgs) -> Result<(), Failure> {
             read_secret_input(app, Path::new("-"), "webhook URL", MAX_URL_BYTES).await?.trim_ascii().to_vec()
         }
     };
-    check_url(format, &url)
-        .map_err(|cause| Failure::Usage(format!("{cause}\nnext: skein alert add --help")))?;
+    check_url(format, &url).map_err(|cause| usage!("{cause}\nnext: skein alert add --help"))?;
     let (config, etag) = app.api.alert_config().await?;
     let mut config = AlertConfig::try_from(config).map_err(|found| Failure::Failed(found.to_string()))?;
     let secret = format!("alert.{name}");
@@ -56,10 +55,10 @@ pub async fn run(app: &App, args: AddArgs) -> Result<(), Failure> {
     app.api.set_alert_config((&config).into(), etag, false).await?;
     match app.api.test_receiver(&name).await?.as_str() {
         "" => app.report(&format!("{name} was {change}, and received a test alert\n")),
-        problem => Err(Failure::Failed(format!(
+        problem => Err(failed!(
             "{name} was {change}, but the test alert failed: {problem}\n\
              next: repeat this command with the correct URL, or retry with skein alert test {name}"
-        ))),
+        )),
     }
 }
 
@@ -87,9 +86,9 @@ fn set_receiver(
             *format = Some(chat);
             Ok("updated")
         }
-        Some(_) => Err(Failure::Usage(format!(
+        Some(_) => Err(usage!(
             "the receiver {name} already exists\nnext: choose another name, or change it with skein alert apply"
-        ))),
+        )),
         None => {
             let kind = ReceiverKind::Webhook { url: reference, headers: BTreeMap::new(), format: Some(chat) };
             config.set_receiver(AlertReceiverSpec {

@@ -37,9 +37,8 @@ pub async fn run(app: &App, args: &RmArgs) -> Result<(), Failure> {
     // The root route needs its receiver while there are others.
     names.sort_by_key(|name| *name == before.route.receiver);
     let after = names.into_iter().try_fold(before.clone(), |config, name| config.edited(&delete(name)));
-    let after = after.map_err(|error| {
-        Failure::Failed(format!("{error}\nnext: skein alert config, or skein alert rm --help"))
-    })?;
+    let after =
+        after.map_err(|error| failed!("{error}\nnext: skein alert config, or skein alert rm --help"))?;
     app.api.set_alert_config((&after).into(), etag, false).await?;
     app.report(&format!("removed {}\n", args.names.join(", ")))?;
     for secret in secrets(&before).difference(&secrets(&after)) {

@@ -43,10 +43,7 @@ pub struct AvailabilityArgs {
 pub async fn run(app: &App, args: AvailabilityArgs) -> Result<(), Failure> {
     let explained = app.api.explain_availability(&args.stack, args.node.as_deref()).await?;
     if let Some(node) = args.node.filter(|_| explained.nodes.is_empty()) {
-        return Err(Failure::Failed(format!(
-            "node {node} is already down\nnext: skein stack ps {}",
-            args.stack
-        )));
+        return Err(failed!("node {node} is already down\nnext: skein stack ps {}", args.stack));
     }
     let value = json::of_message("ExplainAvailabilityResponse", &explained);
     Ok(app.terminal.print(&document(app.format, &value, || report(&explained)))?)

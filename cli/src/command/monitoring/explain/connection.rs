@@ -71,8 +71,7 @@ pub async fn run(app: &App, args: ConnectionArgs) -> Result<(), Failure> {
     };
     app.terminal.print(&document(app.format, &value, || explained.steps.iter().map(line).collect()))?;
     let failed = explained.steps.iter().find(|step| step.failed);
-    failed
-        .map_or(Ok(()), |step| Err(Failure::Failed(format!("the connection fails the {} check", step.check))))
+    failed.map_or(Ok(()), |step| Err(failed!("the connection fails the {} check", step.check)))
 }
 
 async fn node_problems(

@@ -83,7 +83,7 @@ pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateAutoscaleAr
     let report = replay::run(&setting, &series);
     if let Some(path) = &args.svg {
         let picture = chart::render(&series, &report, capacity);
-        fs::write(path, picture).map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
+        fs::write(path, picture).map_err(|error| usage!("{}: {error}", path.display()))?;
     }
     let format = if args.json { OutputFormat::Json } else { format };
     let mut others = Vec::new();

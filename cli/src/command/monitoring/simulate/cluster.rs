@@ -56,9 +56,7 @@ pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateClusterArgs
     if let Some(directory) = &args.sizes {
         fs::create_dir_all(directory).map_err(at(directory))?;
         if directory.canonicalize().ok() == args.usage.canonicalize().ok() {
-            return Err(Failure::Usage(
-                "--sizes would overwrite the files in --usage: choose another directory".to_owned(),
-            ));
+            return Err(usage!("--sizes would overwrite the files in --usage: choose another directory"));
         }
     }
     let node = Resources { cpu_millis: args.node_cpus, memory_bytes: args.node_memory };
@@ -80,10 +78,7 @@ pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateClusterArgs
 
 fn read_directory(directory: &Path) -> Result<Vec<UsageSeries>, Failure> {
     if directory.is_file() {
-        return Err(Failure::Usage(format!(
-            "{} is a file: pass its directory to --usage",
-            directory.display()
-        )));
+        return Err(usage!("{} is a file: pass its directory to --usage", directory.display()));
     }
     let mut services = Vec::new();
     for entry in fs::read_dir(directory).map_err(at(directory))? {
@@ -100,9 +95,9 @@ fn read_directory(directory: &Path) -> Result<Vec<UsageSeries>, Failure> {
         None if services.is_empty() => "no .csv or .csv.gz files".to_owned(),
         None => return Ok(services),
     };
-    Err(Failure::Usage(format!("{} contains {problem}", directory.display())))
+    Err(usage!("{} contains {problem}", directory.display()))
 }
 
 fn at(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::Usage(format!("{}: {error}", path.display()))
+    move |error| usage!("{}: {error}", path.display())
 }

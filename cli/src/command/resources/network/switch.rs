@@ -141,9 +141,9 @@ async fn wait_for_tunnel(app: &App, args: &SwitchArgs) -> Result<(), Failure> {
             ("", 0) => Ok(None),
             ("", pending) => Ok(Some(format!("{} still probing the tunnel", text::count(pending as usize, "node")))),
             _ if started.elapsed() < TUNNEL_STARTS_WITHIN => Ok(Some("the nodes are starting the tunnel".to_owned())),
-            (broken, _) => Err(Failure::Failed(format!(
+            (broken, _) => Err(failed!(
                 "the tunnel does not work, so services keep their host ports:{broken}\nnext: skein network switch {}", args.mode
-            ))),
+            )),
         }
     }).await
 }
@@ -155,11 +155,11 @@ async fn check_shared_network_is_unused(app: &App) -> Result<(), Failure> {
     if uses.is_empty() {
         return Ok(());
     }
-    Err(Failure::Failed(format!(
+    Err(failed!(
         "the mode stays shared, because isolation would break connections:\n  {}\n\
          next: deploy each pair with a common network, or add --force",
         Vec::from_iter(uses).join("\n  ")
-    )))
+    ))
 }
 
 #[cfg(test)]

@@ -58,9 +58,7 @@ pub(super) async fn run(app: &App, args: PruneArgs) -> Result<(), Failure> {
         if !(io::stdin().is_terminal() && app.terminal.confirm("Delete these volumes and their data?").await)
         {
             let node = args.node.as_ref().map(|node| format!(" --node {node}")).unwrap_or_default();
-            return Err(Failure::Failed(format!(
-                "nothing was deleted\nnext: skein volume prune{node} --yes"
-            )));
+            return Err(failed!("nothing was deleted\nnext: skein volume prune{node} --yes"));
         }
     }
     // A node that is down must not keep the others from being pruned.

@@ -89,7 +89,7 @@ pub async fn restore(app: &App, stack: &str, args: &StackRestoreArgs, dry_run: b
         if !args.yes && io::stdin().is_terminal() && app.terminal.err_is_terminal {
             app.terminal.print_stderr_raw(&plan(&operation));
             if !app.terminal.confirm("Discard the later writes?").await {
-                return Err(Failure::Failed("nothing was restored".to_owned()));
+                return Err(failed!("nothing was restored"));
             }
         }
         // A backup that finishes during the prompt must not change the choice.
@@ -118,8 +118,8 @@ fn finish(app: &App, operation: &Operation, done: &str) -> Result<(), Failure> {
     let problems = Vec::from_iter(
         unsuccessful(operation).map(|step| text::printable(&format!("{}: {}", step.target, step.message))),
     );
-    Err(Failure::Failed(format!(
+    Err(failed!(
         "{stack} was not completely {done}:\n  {}\nnext: remove the cause, and run this command again",
         problems.join("\n  ")
-    )))
+    ))
 }

@@ -20,9 +20,9 @@ pub fn find(program: &str) -> Result<PathBuf, Failure> {
     let mut candidates =
         beside.into_iter().chain(env::split_paths(&search).map(|directory| directory.join(program)));
     candidates.find(|path| path.is_file()).ok_or_else(|| {
-        Failure::Failed(format!(
+        failed!(
             "{program} is neither next to skein nor in PATH\nnext: install it, or run cargo run -- up in Skein's source tree"
-        ))
+        )
     })
 }
 
@@ -33,9 +33,7 @@ pub async fn build(terminal: &Terminal, environment: &BTreeMap<String, String>) 
     let Some(mut cargo) = build_command(environment, directory) else { return Ok(()) };
     terminal.note("building the master and the agent");
     if !cargo.status().await.is_ok_and(|status| status.success()) {
-        return Err(Failure::Failed(format!(
-            "the master and the agent could not be built\nnext: cargo {BUILD}"
-        )));
+        return Err(failed!("the master and the agent could not be built\nnext: cargo {BUILD}"));
     }
     terminal
         .note(&format!("to use skein in other directories: export PATH=\"{}:$PATH\"", directory.display()));

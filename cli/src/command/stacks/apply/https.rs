@@ -131,9 +131,9 @@ pub async fn report(app: &App, stack: &Stack, options: &DeploymentOptions) -> Re
         }
     }
     match certificates.iter().find(|one| is_required && is_missing(one)) {
-        Some(Certificate { host, .. }) => Err(Failure::Failed(format!(
+        Some(Certificate { host, .. }) => Err(failed!(
             "the services are deployed, but {host} has no valid certificate\nnext: skein certificate ls"
-        ))),
+        )),
         None => Ok(()),
     }
 }

@@ -22,11 +22,12 @@ pub async fn rehearse(
     let overflow = size_limit::fit(stack, &mut release)?;
     // Those would have to be stored ahead, which changes the stack's secrets.
     if let Some(file) = overflow.configs.iter().chain(&overflow.secrets).next() {
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "cannot rehearse {}, because {} does not fit into one deployment\nnext: create it separately, and declare \
              it as external",
-            stack.name, file.spec.name
-        )));
+            stack.name,
+            file.spec.name
+        ));
     }
     // The masters validate the release too, but only this reports a mistake with its line in the file.
     let trial = DeployStackRequest { validate_only: true, ..options.request(renewal) };

@@ -31,13 +31,13 @@ pub fn check_specs(stack: &Stack) -> Result<(), Failure> {
 }
 
 fn too_large(stack: &Stack, size: usize) -> Failure {
-    Failure::Failed(format!(
+    failed!(
         "the services of stack {} are {} without their configs and secrets, and the limit of a deployment is {}\n\
          next: move large values into configs or secrets, or split the stack",
         stack.name,
         bytes(size as u64),
         bytes(MAX_DEPLOYMENT_BYTES as u64)
-    ))
+    )
 }
 
 /// Empties as few configs and secrets of the request as it takes to fit.

@@ -93,10 +93,10 @@ fn registry_names(stack: &Stack) -> Result<BTreeSet<String>, Failure> {
     for service in &stack.services {
         let Some(build) = service.build.as_ref().filter(|build| !build.is_unnamed) else { continue };
         if build.platforms.len() > 1 {
-            return Err(Failure::Failed(format!(
+            return Err(failed!(
                 "cannot push {0}, which lists several platforms: skein builds only that of the nodes\nnext: docker compose build --push {0}",
                 service.key
-            )));
+            ));
         }
         names.insert(service.spec.container.image.clone());
         names.extend(build.options.iter().filter_map(|one| one.strip_prefix("--tag=")).map(str::to_owned));

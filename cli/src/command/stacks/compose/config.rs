@@ -80,7 +80,7 @@ pub fn run(app: &App, mut project: Project, args: &ConfigArgs) -> Result<(), Fai
     match &args.output_file {
         _ if app.terminal.quiet => Ok(()),
         Some(file) => fs::write(app.folder.join(file), text.as_bytes())
-            .map_err(|error| Failure::Failed(format!("cannot write {}: {error}", file.display()))),
+            .map_err(|error| failed!("cannot write {}: {error}", file.display())),
         None => Ok(app.terminal.print(&text)?),
     }
 }

@@ -144,7 +144,7 @@ pub async fn running(
 
 pub fn not_running(key: &str, index: Option<u32>) -> Failure {
     let replica = index.map(|index| format!("replica {index} of ")).unwrap_or_default();
-    Failure::Failed(format!("{replica}{key} is not running\nnext: skein compose ps -a {key}"))
+    failed!("{replica}{key} is not running\nnext: skein compose ps -a {key}")
 }
 
 async fn running_in(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>, Failure> {
@@ -211,10 +211,10 @@ fn replicas_for_copy<'a>(
         if found.len() == before {
             let choice =
                 if selected.len() > replica.len() { "select a replica with --index, or " } else { "" };
-            return Err(Failure::Failed(format!(
+            return Err(failed!(
                 "{} has no reachable container\nnext: {choice}see skein compose ps -a {key}",
                 replica[0].name
-            )));
+            ));
         }
     }
     if found.is_empty() { Err(not_running(key, index)) } else { Ok(found) }
@@ -277,9 +277,7 @@ pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failu
     let (source, destinations) =
         (locations(&args.source, 1).await?.remove(0), locations(&args.destination, usize::MAX).await?);
     if source == "-" && destinations.len() > 1 {
-        return Err(Failure::Usage(
-            "standard input can be copied to only one replica: add --index".to_owned(),
-        ));
+        return Err(usage!("standard input can be copied to only one replica: add --index"));
     }
     for destination in destinations {
         cp::run(app, cp::CpArgs { source: source.clone(), destination, options: args.options }).await?;

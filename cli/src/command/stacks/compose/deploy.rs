@@ -122,7 +122,7 @@ impl DeployArgs {
             match stack.services.iter_mut().find(|one| one.key == *key).map(|one| &mut one.spec.mode) {
                 Some(ServiceMode::Replicated { replicas }) => *replicas = *count,
                 Some(_) => {
-                    return Err(Failure::Usage(format!("cannot scale {key}, which is global or a job")));
+                    return Err(usage!("cannot scale {key}, which is global or a job"));
                 }
                 None => return Err(not_selected(key)),
             }
@@ -156,15 +156,15 @@ impl DeployArgs {
             let is_single = before.as_ref().and_then(ServiceSpec::replicas) <= Some(1);
             let writes_data = own.spec.exclusive_mounts().next().is_some();
             if *count > 1 && is_single && writes_data && own.spec.known_labels().container_name().is_some() {
-                return Err(Failure::Usage(format!(
+                return Err(usage!(
                     "cannot scale {key}, because it has a container_name and writes data\nnext: remove that key if several replicas can run together"
-                )));
+                ));
             }
             if is_autoscaled(&own.spec) && before.is_some_and(|spec| is_autoscaled(&spec)) {
-                return Err(Failure::Usage(format!(
+                return Err(usage!(
                     "the autoscaler sets the replicas of {key}\nnext: change x-skein.autoscale, or run skein service scale {}={count}",
                     own.spec.name
-                )));
+                ));
             }
         }
         Ok(())
@@ -172,7 +172,7 @@ impl DeployArgs {
 }
 
 pub fn not_selected(key: &str) -> Failure {
-    Failure::Usage(format!("{key} is not among the services that are started"))
+    usage!("{key} is not among the services that are started")
 }
 
 pub fn find<'a>(deployed: &'a [Service], wanted: &str) -> Option<&'a Service> {

@@ -30,9 +30,9 @@ pub async fn is_needed(app: &App, project: &Project, key: &str) -> Result<bool, 
     }
     // With only -p, the files in this directory may belong to another project.
     if project.own_keys()?.is_none_or(|keys| keys.iter().all(|own| own != key)) {
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "{key} has no container\nnext: select its Compose file with -f, or run skein compose create {key}"
-        )));
+        ));
     }
     Ok(true)
 }

@@ -32,9 +32,9 @@ fn fill(mut template: &str, value: impl Fn(&str) -> Option<String>) -> Result<St
     let mut text = String::new();
     while let Some((before, rest)) = template.split_once("{{") {
         let found = rest.split_once("}}").and_then(|(action, after)| Some((value(action.trim())?, after)));
-        let (value, after) = found.ok_or_else(|| Failure::Usage(format!(
+        let (value, after) = found.ok_or_else(|| usage!(
             "--format: cannot evaluate {{{{{rest}: only fields and the function json are supported\nnext: --format json shows the fields"
-        )))?;
+        ))?;
         text.extend([before, &value]);
         template = after;
     }

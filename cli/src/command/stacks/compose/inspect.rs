@@ -138,9 +138,7 @@ pub async fn port(app: &App, project: &Project, args: &PortArgs) -> Result<(), F
         .unwrap_or_default();
     let found =
         ports.iter().find(|one| one.target == *port && one.protocol == *protocol).ok_or_else(|| {
-            Failure::Failed(format!(
-                "{key} does not publish {port}/{protocol}\nnext: skein port-forward {name} :{port}"
-            ))
+            failed!("{key} does not publish {port}/{protocol}\nnext: skein port-forward {name} :{port}")
         })?;
     Ok(app.terminal.print_line(&std::net::SocketAddr::new(found.address, found.published).to_string())?)
 }

@@ -28,10 +28,7 @@ pub async fn with_container(
             Ok(found) => instance::message(&found?),
             Err(_) => "it took too long".to_owned(),
         };
-        Err(Failure::Failed(format!(
-            "no container of {} was created: {reason}\nnext: skein events",
-            name(job)
-        )))
+        Err(failed!("no container of {} was created: {reason}\nnext: skein events", name(job)))
     };
     let result = Box::pin(copied).await;
     // A run that stays behind fails after a minute, and then expires.
@@ -47,8 +44,8 @@ pub async fn check_has_run(app: &App, project: &Project, job: &Service) -> Resul
     if app.api.services(&[(STACK_LABEL, &project.stack)]).await?.iter().any(has_completed) {
         return Ok(());
     }
-    Err(Failure::Failed(format!(
+    Err(failed!(
         "{0} has no completed run, so its volumes may not be on any node yet\nnext: skein job run {0}",
         name(job)
-    )))
+    ))
 }

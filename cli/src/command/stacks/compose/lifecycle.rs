@@ -92,10 +92,7 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
     let (mut stack, services) = selection(app, project, &args.names, true).await?;
     project.deployed(app, &args.names).await?;
     if services.is_empty() {
-        return Err(Failure::Failed(format!(
-            "project {} is not deployed\nnext: skein compose up -d",
-            project.stack
-        )));
+        return Err(failed!("project {} is not deployed\nnext: skein compose up -d", project.stack));
     }
     pause::reject_start(project, &pause::find(app, &services).await?)?;
     transfer::copied_files(app, &mut stack).await?;
@@ -327,7 +324,7 @@ pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failu
     }
     let listed = names(&services).join(", ");
     if !args.force && !app.terminal.confirm(&format!("Remove {listed}?")).await {
-        return Err(Failure::Failed(format!("the removal of {listed} was not confirmed\nnext: add --force")));
+        return Err(failed!("the removal of {listed} was not confirmed\nnext: add --force"));
     }
     stack::remove_stack(app, request(names(&services)), &WaitArgs::default()).await
 }

@@ -46,7 +46,7 @@ pub async fn run(
             )
             .await
         }
-        (Some(_), _) => Err(Failure::Usage("--index requires exactly one service".to_owned())),
+        (Some(_), _) => Err(usage!("--index requires exactly one service")),
     }
 }
 
@@ -55,9 +55,7 @@ async fn show(app: &App, project: &Project, keys: &[String], options: &LogOption
     let show = async |name: &str, source, exists| match exists {
         true => logs::show(app, options, source, options.previous).await,
         false if options.reads_archives() => {
-            let missing = Failure::Failed(format!(
-                "{name} is not deployed, and has no archived logs\nnext: skein compose ls"
-            ));
+            let missing = failed!("{name} is not deployed, and has no archived logs\nnext: skein compose ls");
             logs::show_removed(app, options.clone(), source, missing).await
         }
         false => Ok(()),

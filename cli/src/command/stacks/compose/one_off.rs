@@ -169,7 +169,7 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
     });
     for file in &args.env_from_file {
         add_variables(&app.folder.join(file), &mut args.options.process.env)
-            .map_err(|reason| Failure::Usage(format!("cannot read {}: {reason}", file.display())))?;
+            .map_err(|reason| usage!("cannot read {}: {reason}", file.display()))?;
     }
     let mut request = RunOneOffRequest {
         entrypoint: args.options.entrypoint.as_deref().map(split).transpose()?.unwrap_or_default(),
@@ -235,7 +235,7 @@ fn add_variables(file: &Path, pairs: &mut Vec<String>) -> Result<(), String> {
 fn split(line: &str) -> Result<Vec<String>, Failure> {
     // A `#` starts no comment, so it is hidden as a NUL, which no argument can contain.
     let words = shlex::split(&line.replace('#', "\0"))
-        .ok_or_else(|| Failure::Usage(format!("--entrypoint {line:?} has an unclosed quote")))?;
+        .ok_or_else(|| usage!("--entrypoint {line:?} has an unclosed quote"))?;
     let restored = words.iter().map(|word| word.replace('\0', "#"));
     Ok(if words.is_empty() { vec![String::new()] } else { restored.collect() })
 }

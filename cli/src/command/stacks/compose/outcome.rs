@@ -85,7 +85,7 @@ pub async fn check_stranded(app: &App, stack: &Stack, started: Option<&Deploymen
     if down.is_empty() {
         return Ok(());
     }
-    Err(Failure::Failed(format!("{} is deployed, but {down}\nnext: skein node ls", stack.name)))
+    Err(failed!("{} is deployed, but {down}\nnext: skein node ls", stack.name))
 }
 
 /// Even where a start is enough, a dependency must meet its condition, although its dependents may be running already.

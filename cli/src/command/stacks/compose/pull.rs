@@ -118,7 +118,7 @@ pub async fn pull(app: &App, stack: &Stack, args: &PullArgs) -> Result<(), Failu
     if errors.is_empty() {
         return Ok(());
     }
-    Err(Failure::Failed(format!("{}\nnext: retry, or add --ignore-pull-failures", errors.join("\n"))))
+    Err(failed!("{}\nnext: retry, or add --ignore-pull-failures", errors.join("\n")))
 }
 
 fn outcome(response: &ResolveImageResponse) -> Result<&str, &str> {

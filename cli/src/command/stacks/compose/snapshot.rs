@@ -60,7 +60,7 @@ pub async fn export(app: &App, project: &Project, args: &ContainerExportArgs) ->
 
 /// Returns only if the command cannot start.
 fn replace_process(command: &mut Command) -> Failure {
-    Failure::Failed(format!("cannot run docker: {}", command.exec()))
+    failed!("cannot run docker: {}", command.exec())
 }
 
 async fn local_container(app: &App, project: &Project, replica: &ReplicaArgs) -> Result<String, Failure> {
@@ -76,11 +76,12 @@ async fn local_container(app: &App, project: &Project, replica: &ReplicaArgs) ->
         return Err(containers::not_running(key, *index));
     }
     if docker::images_of(slice::from_ref(&id)).await.is_empty() {
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "your Docker does not show the container of {}\nnext: run this on {} with access to Docker, or copy its files \
              and volumes with skein compose cp {key}:/ - > FILE.tar",
-            one.name, one.node_name
-        )));
+            one.name,
+            one.node_name
+        ));
     }
     Ok(id)
 }

@@ -228,8 +228,8 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     };
     // A restored state has the images and completions of its backup.
     if kept.to_start.is_some() && app.api.status().await?.recovery_open {
-        return Err(Failure::Failed(
-            "during a recovery, --no-recreate would start the backup's versions again\nnext: omit --no-recreate".to_owned(),
+        return Err(failed!(
+            "during a recovery, --no-recreate would start the backup's versions again\nnext: omit --no-recreate"
         ));
     }
     args.deploy.check_scale(&stack, &deployed)?;

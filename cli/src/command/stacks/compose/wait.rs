@@ -39,18 +39,13 @@ pub async fn run(app: &App, project: &Project, args: &WaitForExitArgs) -> Result
             if service.schedule.is_some()
                 || (!is_active(&service) && found.iter().all(|one| one.id.is_empty()))
             {
-                return Err(Failure::Failed(format!(
-                    "{} has no containers\nnext: skein compose ps -a",
-                    name(&service)
-                )));
+                return Err(failed!("{} has no containers\nnext: skein compose ps -a", name(&service)));
             }
             sleep(POLL).await;
             service = app.api.service(&service.id).await?;
         };
         for one in exited {
-            let unknown = || {
-                Failure::Failed(format!("{0} has no exit code\nnext: skein explain instance {0}", one.name))
-            };
+            let unknown = || failed!("{0} has no exit code\nnext: skein explain instance {0}", one.name);
             let code = ps::exit_code(&one).ok_or_else(unknown)?;
             app.report(&format!("container {:?} exited with status code {code}\n", one.name))?;
             if result == 0 {

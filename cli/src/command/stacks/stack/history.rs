@@ -109,14 +109,12 @@ async fn explain_missing(app: &App, stack: &str, failure: Failure) -> Failure {
     if !matches!(app.api.deployments(stack).await, Ok(history) if history.deployments.is_empty()) {
         return match failure {
             Failure::Refused(refusal) if refusal.code == tonic::Code::NotFound => {
-                Failure::Failed(format!("{}\nnext: skein stack history {stack}", refusal.message))
+                failed!("{}\nnext: skein stack history {stack}", refusal.message)
             }
             Failure::Refused(refusal) if !refusal.fields.is_empty() => {
                 let causes: Vec<_> = refusal.fields.into_iter().map(|(_, cause)| cause).collect();
                 let causes = causes.join("; ");
-                Failure::Failed(format!(
-                    "cannot roll back stack {stack}: {causes}\nnext: create what is missing, and retry"
-                ))
+                failed!("cannot roll back stack {stack}: {causes}\nnext: create what is missing, and retry")
             }
             other => other,
         };
@@ -222,16 +220,16 @@ pub async fn export(app: &App, args: &ExportArgs) -> Result<(), Failure> {
     let (deployment, added) = definition(app, &args.name, args.deployment).await?;
     if deployment.compose_file.is_empty() {
         let (stack, number) = (&args.name, deployment.number);
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "deployment {number} of stack {stack} has no Compose file, because it consists only of specs\n\
              next: skein stack services {stack} -o yaml"
-        )));
+        ));
     }
     if deployment.compose_file == REDACTED {
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "only users who may change stack {0} can read its Compose file\nnext: skein stack services {0} -o yaml",
             args.name
-        )));
+        ));
     }
     if args.deployment.is_none() {
         note_drift(app, &deployment, &added);

@@ -52,23 +52,21 @@ pub fn run(app: &App, args: &ImportArgs) -> Result<(), Failure> {
     let mut objects = Vec::new();
     for file in &args.files {
         if file == Path::new("-") && io::stdin().is_terminal() {
-            return Err(Failure::Usage(format!(
+            return Err(usage!(
                 "skein stack import expects Docker's JSON output\n\
                  next, on a manager: {PRINT_SERVICES} | skein stack import"
-            )));
+            ));
         }
         let text = files::read_text_argument(&app.folder, file, MAX_TEXT_BYTES);
         let found = text.map_err(|error| error.to_string()).and_then(|text| objects_in(&text));
-        objects.extend(found.map_err(|error| Failure::Usage(format!("{}: {error}", shown(file))))?);
+        objects.extend(found.map_err(|error| usage!("{}: {error}", shown(file)))?);
     }
     let stacks = swarm::stacks(&objects).map_err(Failure::Usage)?;
     if stacks.is_empty() {
-        return Err(Failure::Usage(format!(
-            "the input does not contain any services\nnext, on a manager: {PRINT_SERVICES}"
-        )));
+        return Err(usage!("the input does not contain any services\nnext, on a manager: {PRINT_SERVICES}"));
     }
     fs::create_dir_all(app.folder.join(&args.folder))
-        .map_err(|error| Failure::Failed(format!("failed to create {}: {error}", args.folder.display())))?;
+        .map_err(|error| failed!("failed to create {}: {error}", args.folder.display()))?;
     for stack in &stacks {
         write(app, &args.folder, stack)?;
     }
@@ -99,7 +97,7 @@ fn create(app: &App, file: &Path, content: &str, mode: u32) -> Result<(), Failur
             io::ErrorKind::AlreadyExists => "\nnext: choose another directory with --folder",
             _ => "",
         };
-        Failure::Failed(format!("failed to write {}: {error}{next}", file.display()))
+        failed!("failed to write {}: {error}{next}", file.display())
     })
 }
 

@@ -67,8 +67,5 @@ fn check_volumes(failures: &[String]) -> Result<(), Failure> {
     if failures.is_empty() {
         return Ok(());
     }
-    Err(Failure::Failed(format!(
-        "volumes may remain: {}\nnext: skein volume ls",
-        printable(&failures.join("; "))
-    )))
+    Err(failed!("volumes may remain: {}\nnext: skein volume ls", printable(&failures.join("; "))))
 }

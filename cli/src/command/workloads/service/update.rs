@@ -244,7 +244,7 @@ impl SpecChangeArgs {
                 Some(Mode::Replicated(mode)) => mode.replicas = Some(replicas),
                 None => spec.mode = Some(Mode::Replicated(ReplicatedMode { replicas: Some(replicas) })),
                 Some(_) => {
-                    return Err(Failure::Usage(format!("{} does not have a replica count", spec.name)));
+                    return Err(usage!("{} does not have a replica count", spec.name));
                 }
             }
         }

@@ -24,7 +24,7 @@ pub struct PackageFile {
 
 impl PackageFile {
     pub fn open(path: &Path) -> Result<Self, Failure> {
-        Self::read(path).map_err(|error| Failure::Usage(format!("--package {}: {error}", path.display())))
+        Self::read(path).map_err(|error| usage!("--package {}: {error}", path.display()))
     }
 
     fn read(path: &Path) -> io::Result<Self> {
@@ -41,7 +41,7 @@ impl PackageFile {
     }
 
     pub async fn install(&self, host: &SshHost<'_>) -> Result<(), Failure> {
-        let unreadable = |error| Failure::Failed(format!("cannot read {}: {error}", self.path.display()));
+        let unreadable = |error| failed!("cannot read {}: {error}", self.path.display());
         let file = tokio::fs::File::open(&self.path).await.map_err(unreadable)?;
         let (step, bytes) =
             ("installing the package", file.metadata().await.map_err(unreadable)?.len().to_string());

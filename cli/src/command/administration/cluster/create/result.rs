@@ -53,11 +53,11 @@ pub async fn log_in(app: &mut App, login: String, masters: &[MasterAccess]) -> R
     });
     let closed = Vec::from_iter(closed).join(", ");
     if !closed.is_empty() {
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "the cluster is running, but this computer cannot reach {closed}\n\
              next: repeat the command without --public, to connect through SSH; or allow TCP port {DEFAULT_PORT} \
              in the provider's firewall, and repeat it"
-        )));
+        ));
     }
     if addresses.is_empty() {
         app.terminal.note("this computer is outside the cluster's network, so skein connects through SSH");
@@ -79,11 +79,11 @@ pub async fn log_in(app: &mut App, login: String, masters: &[MasterAccess]) -> R
         FailoverClient::new(addresses, target.access, app.api.masters.retry_timeout(), Box::new(|_| {}));
     app.api = ApiClient::new(masters, false);
     login::log_in(app, &login).await.map_err(|failure| match failure {
-        Failure::Unreachable(attempts) => Failure::Failed(format!(
+        Failure::Unreachable(attempts) => failed!(
             "the cluster is running, but this computer cannot reach its API:{}\n\
              next: allow TCP port {DEFAULT_PORT} from this computer, and repeat the command with --public",
             String::from_iter(attempts.iter().map(|attempt| format!("\n  {attempt}")))
-        )),
+        ),
         other => other,
     })
 }
@@ -113,11 +113,11 @@ pub async fn check_network(api: &ApiClient, names: &[&str]) -> Result<(), Failur
         if !poller.again().await {
             let remedy =
                 faults.first().map_or("run skein doctor, fix what it reports", |(_, fault)| &fault.remedy);
-            return Err(Failure::Failed(format!(
+            return Err(failed!(
                 "the cluster is running, but its nodes do not reach each other:{}\nnext: {}; then repeat this command",
                 String::from_iter(lines.iter().map(|line| format!("\n  {}", printable(line)))),
                 printable(remedy)
-            )));
+            ));
         }
     }
 }

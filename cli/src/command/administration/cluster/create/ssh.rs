@@ -95,14 +95,14 @@ impl<'a> SshHost<'a> {
         match String::from_utf8_lossy(&output.stdout).split_once(START) {
             Some((_, text)) if output.status.success() && sent.is_ok() => Ok(text.trim().to_owned()),
             Some(_) => Err(self.failure(step)),
-            None if output.status.code() == Some(NOT_CONNECTED) => Err(Failure::Failed(format!(
+            None if output.status.code() == Some(NOT_CONNECTED) => Err(failed!(
                 "{self}: cannot connect\n\
                  next: make ssh {self} work; set the port, key or jump host (ProxyJump) in ~/.ssh/config"
-            ))),
-            None => Err(Failure::Failed(format!(
+            )),
+            None => Err(failed!(
                 "{self}: cannot run commands as root\n\
                  next: check that ssh {self} logs you in as root, or as a user who can use sudo without a password"
-            ))),
+            )),
         }
     }
 
@@ -113,9 +113,7 @@ impl<'a> SshHost<'a> {
     }
 
     fn failure(&self, step: &str) -> Failure {
-        Failure::Failed(format!(
-            "{self}: {step} failed\nnext: fix the cause shown above, and repeat this command"
-        ))
+        failed!("{self}: {step} failed\nnext: fix the cause shown above, and repeat this command")
     }
 }
 
@@ -133,5 +131,5 @@ impl fmt::Display for SshHost<'_> {
 }
 
 fn cannot_run(error: &io::Error) -> Failure {
-    Failure::Failed(format!("cannot run ssh: {error}\nnext: check that the OpenSSH client is installed"))
+    failed!("cannot run ssh: {error}\nnext: check that the OpenSSH client is installed")
 }

@@ -48,7 +48,7 @@ pub(super) async fn confirm_loss(
     ));
     let prompts = !args.yes && io::stdin().is_terminal() && app.terminal.err_is_terminal;
     if prompts && !app.terminal.confirm("Restore?").await {
-        return Err(Failure::Failed(format!("nothing was restored; the replicas keep waiting for {node}")));
+        return Err(failed!("nothing was restored; the replicas keep waiting for {node}"));
     }
     Ok(())
 }
@@ -97,8 +97,8 @@ pub(super) fn not_restored(count: usize, total: usize, unsaved_on: Option<&str>)
     let abandon = unsaved_on.map(|node| {
         format!("\nnext: for data without a backup, bring the node back, or give it up: skein node rm {node} --force")
     });
-    Failure::Failed(format!(
+    failed!(
         "{count} of {total} replicas were not restored\nnext: fix the causes above and retry{}",
         abandon.unwrap_or_default()
-    ))
+    )
 }

@@ -48,10 +48,10 @@ pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> R
     }
     let (count, total) = (unsuccessful(&operation).count(), operation.steps.len());
     if count > 0 && !operation.message.is_empty() {
-        return Err(Failure::Failed(format!(
+        return Err(failed!(
             "{count} of {total} replicas were not restored, because {}\nnext: skein service ls",
             operation.message
-        )));
+        ));
     }
     if is_lost {
         report_remains(app, args, &node, count == 0, is_confined).await?;

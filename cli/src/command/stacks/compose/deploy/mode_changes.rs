@@ -88,10 +88,10 @@ fn check_no_command(obsolete: &[Service], known: &[Service]) -> Result<(), Failu
     let found =
         running.find_map(|run| Some((name(obsolete.iter().find(|one| one.id == run.owner_id)?), name(run))));
     let Some((service, run)) = found else { return Ok(()) };
-    Err(Failure::Failed(format!(
+    Err(failed!(
         "{service} must be recreated to change its mode, which would end {run}\nnext: wait for it, or run skein \
          service rm {run}"
-    )))
+    ))
 }
 
 #[cfg(test)]

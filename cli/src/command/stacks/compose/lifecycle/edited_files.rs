@@ -45,10 +45,10 @@ pub fn check(stack: &Stack, started: &[Service], edited: &[String]) -> Result<()
             mounts.find(|new| deployed.container.configs.iter().any(|old| old.target == new.target))
         {
             let key = &written.key;
-            return Err(Failure::Failed(format!(
+            return Err(failed!(
                 "{key} was started with the deployed version of {}, not with your file\nnext: skein compose up -d {key}",
                 mount.target
-            )));
+            ));
         }
     }
     Ok(())

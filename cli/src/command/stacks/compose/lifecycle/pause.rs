@@ -48,9 +48,9 @@ pub async fn set(app: &App, project: &Project, args: &PauseArgs, pauses: bool) -
                 }
                 Err(failure) => {
                     app.terminal.print_stderr(&format!("cannot {verb} {}: {failure}", one.name));
-                    result = Err(Failure::Failed(format!(
+                    result = Err(failed!(
                         "not all containers were {verb}d\nnext: skein compose ps, or skein compose unpause"
-                    )));
+                    ));
                 }
             }
         }
@@ -83,8 +83,5 @@ pub fn reject_start(project: &Project, paused: &[Instance]) -> Result<(), Failur
     let Some(one) = paused.first() else { return Ok(()) };
     let keys: BTreeSet<_> = paused.iter().map(|one| project.key(&one.service_name)).collect();
     let keys = Vec::from_iter(keys).join(" ");
-    Err(Failure::Failed(format!(
-        "cannot start {}, which is paused\nnext: skein compose unpause {keys}",
-        one.name
-    )))
+    Err(failed!("cannot start {}, which is paused\nnext: skein compose unpause {keys}", one.name))
 }

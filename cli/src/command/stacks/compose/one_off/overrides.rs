@@ -35,7 +35,7 @@ impl ServiceOverrides {
     /// The service's spec. Where the files ask for any free port, the run gets its own.
     pub async fn spec_in(&self, app: &App, stack: &Stack, key: &str) -> Result<ServiceSpec, Failure> {
         let found = stack.services.iter().find(|service| service.key == key);
-        let found = found.ok_or_else(|| Failure::Failed(format!("the project has no service {key}")))?;
+        let found = found.ok_or_else(|| failed!("the project has no service {key}"))?;
         if !self.publishes() || found.unnumbered_ports.is_empty() {
             return Ok(found.spec.clone());
         }

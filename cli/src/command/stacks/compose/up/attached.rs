@@ -250,7 +250,7 @@ impl<'a> AttachedUp<'a> {
         };
         let failed = services.iter().find(has_failed).filter(|_| !self.app.conventions.succeeds_at_start);
         let Some(key) = failed.map(|one| self.project.key(name(one))) else { return Ok(()) };
-        Err(Failure::Failed(format!("{key} has failed\nnext: skein compose ps -a {key}")))
+        Err(failed!("{key} has failed\nnext: skein compose ps -a {key}"))
     }
 
     /// The decisive container may still be running, so its code is known only after the stop.

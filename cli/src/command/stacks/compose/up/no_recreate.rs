@@ -111,7 +111,7 @@ impl KeptServices {
                 (false, true) => kept.active.push(known.clone()),
                 (true, true) if count != Some(0) => idle.push(key),
                 (true, false) if count.is_some() => {
-                    return Err(Failure::Usage(format!("--scale would start {key}: omit --no-recreate")));
+                    return Err(usage!("--scale would start {key}: omit --no-recreate"));
                 }
                 _ => {}
             }

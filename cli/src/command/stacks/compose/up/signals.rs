@@ -21,8 +21,7 @@ pub struct StopSignals {
 impl StopSignals {
     /// From now on, these signals no longer end the process.
     pub fn take_over(app: &App) -> Result<Self, Failure> {
-        let listen =
-            |kind| signal(kind).map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")));
+        let listen = |kind| signal(kind).map_err(|error| failed!("cannot handle signals: {error}"));
         let signals =
             Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? };
         app.handles_interrupt.set(true);

@@ -86,7 +86,7 @@ impl ProjectWatcher {
     fn new(app: &App, stack: &Stack) -> Result<Self, Failure> {
         let mut rules = Vec::new();
         for service @ StackService { key, build, watch, .. } in &stack.services {
-            let invalid = |why| Failure::Usage(format!("cannot watch {key}: {why}"));
+            let invalid = |why| usage!("cannot watch {key}: {why}");
             for rule in watch.clone().ok_or_else(|| invalid("fix the warnings about its develop section"))? {
                 if rule.rebuilds && build.is_none() {
                     return Err(invalid("the action rebuild requires a build section"));
@@ -110,8 +110,8 @@ impl ProjectWatcher {
             }
         }
         if rules.is_empty() {
-            return Err(Failure::Usage(
-                "no selected service has rules to watch\nnext: add develop.watch to a service".to_owned(),
+            return Err(usage!(
+                "no selected service has rules to watch\nnext: add develop.watch to a service"
             ));
         }
         Ok(Self(rules))
@@ -173,7 +173,7 @@ async fn update(
         is_synced &= warn(app, one.sync(app, project).await);
     }
     if !is_synced {
-        return Err(Failure::Failed(format!("{key} is out of date: save a file again to retry")));
+        return Err(failed!("{key} is out of date: save a file again to retry"));
     }
     for one in &mut changed {
         one.is_due = false;
@@ -204,9 +204,7 @@ async fn restart(app: &App, project: &Project, key: &String) -> Result<(), Failu
     if before.contains("") || ids().await?.is_subset(&before) {
         return Ok(());
     }
-    Err(Failure::Failed(format!(
-        "{key} has new containers, which lack the synced files: use the action rebuild"
-    )))
+    Err(failed!("{key} has new containers, which lack the synced files: use the action rebuild"))
 }
 
 impl ActiveRule {

@@ -78,7 +78,7 @@ impl SyncPlan {
         let send = async |with_parents| {
             let archive = self
                 .pack(app, owner, with_parents)
-                .map_err(|error| Failure::Failed(format!("cannot pack the changed files: {error}")))?;
+                .map_err(|error| failed!("cannot pack the changed files: {error}"))?;
             let stream = ContainerStream::open(app, &one.id, ConnectTo::WritePath("/".to_owned())).await?;
             stream.copy_both_ways(tokio::fs::File::from_std(archive), tokio::io::sink()).await
         };
@@ -142,5 +142,5 @@ pub async fn run(app: &App, one: &Instance, process: ProcessOverrides) -> Result
             _ => {}
         }
     }
-    Err(Failure::Failed(format!("{program} has failed in {}: {}", one.name, printable(output.trim()))))
+    Err(failed!("{program} has failed in {}: {}", one.name, printable(output.trim())))
 }
