@@ -395,6 +395,12 @@ fn precondition(precondition: Precondition, message: impl Into<String>) -> Rejec
     Rejection::FailedPrecondition { message: message.into(), precondition }
 }
 
+impl Precondition {
+    fn reject<T>(self, message: impl Into<String>) -> Result<T, Rejection> {
+        Err(precondition(self, message))
+    }
+}
+
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum ChangeKey {
     Service(ServiceId),

@@ -160,7 +160,7 @@ fn revoke_token(step: &mut ApplyContext<'_>, digest: Digest) -> ApplyCommandResu
 /// Returns the token if it is currently valid.
 fn valid(step: &ApplyContext<'_>, digest: Digest) -> Result<Arc<Token>, Rejection> {
     if step.state.access.is_suspended(digest, step.state.time) {
-        return Err(precondition(Precondition::InvalidToken, crate::access::TOKEN_SUSPENDED));
+        return Precondition::InvalidToken.reject(crate::access::TOKEN_SUSPENDED);
     }
     step.state.access.valid_token(digest, step.state.time).cloned().ok_or_else(|| {
         precondition(
@@ -173,7 +173,7 @@ fn valid(step: &ApplyContext<'_>, digest: Digest) -> Result<Arc<Token>, Rejectio
 fn login(step: &mut ApplyContext<'_>, digest: Digest, api: &Arc<Token>) -> ApplyCommandResult {
     let login = valid(step, digest)?;
     let TokenKind::Login { user } = &login.kind else {
-        return Err(precondition(Precondition::InvalidToken, "this token is not a login token"));
+        return Precondition::InvalidToken.reject("this token is not a login token");
     };
     let kind = TokenKind::Api { user: user.clone() };
     let session = login.session.or(api.session);
@@ -291,8 +291,7 @@ fn delete_secret(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult 
     users.sort_unstable();
     users.dedup();
     if !users.is_empty() {
-        let message = format!("secret {name} is used by {}", users.join(", "));
-        return Err(precondition(Precondition::InUse, message));
+        return Precondition::InUse.reject(format!("secret {name} is used by {}", users.join(", ")));
     }
     let (stack, message) = (stack_of(&secret.labels).to_owned(), format!("secret {name} deleted"));
     change(step, |access| drop(access.secrets.remove(name)));

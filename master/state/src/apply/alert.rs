@@ -11,7 +11,7 @@ use skein_common::{
     event::{EventReason, EventSeverity, EventSubject},
 };
 
-use super::{ApplyCommandResult, ApplyContext, check_etag, precondition};
+use super::{ApplyCommandResult, ApplyContext, check_etag};
 use crate::{
     alerts::{
         AlertChange, AlertPass, AlertStep, AlertingState, MAX_ALERTS, MAX_SILENCES, NotificationLogEntry,
@@ -54,9 +54,8 @@ pub(super) fn create_silence(step: &mut ApplyContext<'_>, silence: &Arc<Silence>
         return Err(Rejection::AlreadyExists { kind: ObjectKind::Silence, name: silence.id.to_string() });
     }
     if alerts.silences.len() >= MAX_SILENCES {
-        return Err(precondition(
-            Precondition::LimitReached,
-            format!("limit of {MAX_SILENCES} silences reached; expired silences are deleted after 5 days"),
+        return Precondition::LimitReached.reject(format!(
+            "limit of {MAX_SILENCES} silences reached; expired silences are deleted after 5 days"
         ));
     }
     Arc::make_mut(&mut step.state.alerts).silences.insert(silence.id, silence.clone());

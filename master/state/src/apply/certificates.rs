@@ -8,7 +8,7 @@ use skein_common::{
     event::{EventReason, EventSeverity, EventSubject},
 };
 
-use super::{ApplyCommandResult, ApplyContext, precondition};
+use super::{ApplyCommandResult, ApplyContext};
 use crate::{
     access::SealedVersion,
     certificates::{CertificateCommand, FailureKind, HostChange, HostRecord, SealedKey},
@@ -22,11 +22,11 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &CertificateCommand) -
         | CertificateCommand::Update { cluster_key, .. }
             if *cluster_key != step.state.access.cluster_key =>
         {
-            return Err(precondition(Precondition::StaleKey, "the cluster key was rotated concurrently"));
+            return Precondition::StaleKey.reject("the cluster key was rotated concurrently");
         }
         CertificateCommand::CreateAccount { account, .. } => {
             if step.state.acme.account.is_some() {
-                return Err(precondition(Precondition::Immutable, "the ACME account already exists"));
+                return Precondition::Immutable.reject("the ACME account already exists");
             }
             step.state.acme.account = Some(account.clone());
             notify_balancers(step);
@@ -59,10 +59,8 @@ fn update(
     let mut record = record_of(step.state, host);
     if record.version != version || (*change == HostChange::Forget && step.state.acme_hosts().contains(host))
     {
-        return Err(precondition(
-            Precondition::StalePlan,
-            format!("the certificate of {host} was modified concurrently"),
-        ));
+        return Precondition::StalePlan
+            .reject(format!("the certificate of {host} was modified concurrently"));
     }
     match change {
         HostChange::Ordered(order) => record.order = Some(order.clone()),

@@ -13,7 +13,7 @@ use skein_common::{
     service::{RouteAuth, ServiceSpec},
 };
 
-use super::{ApplyCommandResult, ApplyContext, precondition};
+use super::{ApplyCommandResult, ApplyContext};
 use crate::{
     authorization::stack_of,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection},
@@ -31,7 +31,7 @@ pub(super) fn create(
     let kept: usize = step.state.configs().map(|config| config.spec.content.len()).sum();
     if kept + spec.content.len() > MAX_ALL_CONFIG_BYTES {
         let message = format!("total config size would exceed {MAX_ALL_CONFIG_BYTES} bytes ({kept} in use)");
-        return Err(precondition(Precondition::LimitReached, message));
+        return Precondition::LimitReached.reject(message);
     }
     let (created_at, created_revision) = (step.state.time, step.state.revision);
     let config = Config { id, spec: ConfigSpec::clone(spec), created_at, created_revision };
@@ -58,8 +58,7 @@ pub(super) fn delete(step: &mut ApplyContext<'_>, id: ConfigId) -> ApplyCommandR
         users.push("the setting acme.ca".to_owned());
     }
     if !users.is_empty() {
-        let message = format!("config {name} is used by {}", users.join(", "));
-        return Err(precondition(Precondition::InUse, message));
+        return Precondition::InUse.reject(format!("config {name} is used by {}", users.join(", ")));
     }
     step.state.drop_config(id);
     let (stack, message) = (stack_of(&config.spec.labels), format!("config {name} deleted"));

@@ -12,7 +12,7 @@ use skein_common::{
 };
 
 use crate::{
-    apply::{ApplyContext, precondition, workloads::service},
+    apply::{ApplyContext, workloads::service},
     command::{Precondition, Rejection},
     replay_rules::ReplayRule,
     state::{ClusterState, Service},
@@ -145,10 +145,7 @@ pub(super) fn check_removal(state: &ClusterState, id: ServiceId) -> Result<(), R
         return Ok(());
     };
     let (name, stack) = (&old.name, old.stack());
-    let message = format!(
-        "{name} still serves its {frontend}, and would stop too: run skein stack rollback {stack}, or remove {name} first"
-    );
-    Err(precondition(Precondition::InUse, message))
+    Precondition::InUse.reject(format!("{name} still serves its {frontend}, and would stop too: run skein stack rollback {stack}, or remove {name} first"))
 }
 
 /// Ends the handovers from a service that a user removes.

@@ -9,7 +9,7 @@ use skein_common::{
     service::ServiceSpec,
 };
 
-use super::{ApplyCommandResult, ApplyContext, check_etag, precondition};
+use super::{ApplyCommandResult, ApplyContext, check_etag};
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     replay_rules::ReplayRule,
@@ -67,10 +67,9 @@ fn remember(state: &mut ClusterState, stack: &str, reference: &str) -> Result<()
     if state.pulled_images.keys().filter(|other| other.0 == stack && **other != key).count()
         >= MAX_IMAGES_PER_STACK
     {
-        let message = format!(
+        return Precondition::LimitReached.reject(format!(
             "stack {stack} has pulled {MAX_IMAGES_PER_STACK} tags: use skein compose up --pull always"
-        );
-        return Err(precondition(Precondition::LimitReached, message));
+        ));
     }
     let pushed = state.images().filter(|image| image.spec.stack == stack && image.spec.name == key.1);
     for image in Vec::from_iter(pushed.cloned()) {
@@ -129,11 +128,8 @@ fn register(
             return Err(Rejection::AlreadyExists { kind: ObjectKind::Image, name: spec.reference.clone() });
         }
         None if has_too_many(state, stack) => {
-            return Err(precondition(
-                Precondition::LimitReached,
-                format!(
-                    "stack {stack} already has {MAX_IMAGES_PER_STACK} images: remove some with skein image rm"
-                ),
+            return Precondition::LimitReached.reject(format!(
+                "stack {stack} already has {MAX_IMAGES_PER_STACK} images: remove some with skein image rm"
             ));
         }
         None => {}
@@ -149,16 +145,13 @@ fn delete(state: &mut ClusterState, reference: &str, expected: Option<Revision>)
     let not_found = || Rejection::NotFound { kind: ObjectKind::Image, id: reference.to_owned() };
     check_etag(ObjectKind::Image, expected, state.image(reference).ok_or_else(not_found)?.pushed_revision)?;
     if let Some(user) = state.image_users().get(reference).and_then(BTreeSet::first) {
-        return Err(precondition(
-            Precondition::InUse,
-            format!(
-                "service {user} runs image {reference} or can roll back to it: see skein service history {user}"
-            ),
+        return Precondition::InUse.reject(format!(
+            "service {user} runs image {reference} or can roll back to it: see skein service history {user}"
         ));
     }
     if state.follows(ReplayRule::ImageRetention) && state.needed_images().contains(reference) {
         let message = format!("a stack can roll back to image {reference}: see skein stack history");
-        return Err(precondition(Precondition::InUse, message));
+        return Precondition::InUse.reject(message);
     }
     state.images.remove(reference);
     Ok(())

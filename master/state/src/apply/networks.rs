@@ -14,7 +14,7 @@ use skein_common::{
     service::ServiceSpec,
 };
 
-use super::{ApplyCommandResult, ApplyContext, node_available, precondition};
+use super::{ApplyCommandResult, ApplyContext, node_available};
 use crate::{
     ClusterState,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
@@ -63,7 +63,7 @@ fn delete(step: &mut ApplyContext<'_>, name: &str) -> Result<(), Rejection> {
     let users = step.state.network(name).ok_or_else(missing)?.services;
     if let Some(users) = some_names(users.iter().map(|service| service.spec.name.clone())) {
         let message = format!("network {name} is used by {users}: remove these services from it first");
-        return Err(precondition(Precondition::InUse, message));
+        return Precondition::InUse.reject(message);
     }
     step.state.created_networks.remove(name);
     step.state.retained_owners.0.remove(&(NameKind::Network, name.to_owned()));
@@ -102,11 +102,10 @@ fn report(
     if let Some(key) = status.map(|status| status.key).filter(|key| key_of(&node) != Some(*key)) {
         // WireGuard identifies a peer by its key, so a duplicate would take over the other node's traffic.
         if let Some(other) = step.state.first_node_with(TunnelFact::Key(key)) {
-            let message = format!(
+            return Precondition::NodeConflict.reject(format!(
                 "node {} has the same tunnel key: do not copy data directories",
                 step.state.node_name(other)
-            );
-            return Err(precondition(Precondition::NodeConflict, message));
+            ));
         }
         node.network.has_old_key = false;
     }

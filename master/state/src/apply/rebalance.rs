@@ -10,7 +10,7 @@ use skein_common::{
     event::{EventReason, EventSeverity, EventSubject},
 };
 
-use super::{ApplyCommandResult, ApplyContext, precondition};
+use super::{ApplyCommandResult, ApplyContext};
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, RebalanceStep, Rejection},
     replay_rules::ReplayRule,
@@ -29,9 +29,9 @@ pub(super) fn begin(
     match &step.state.settings.rebalance {
         Some(run) if run.goal == goal && run.service == service => return Ok(CommandOutcome::Done),
         Some(run) => {
-            return Err(precondition(
-                Precondition::Busy,
-                format!("another rebalance is in progress ({}): wait for it, or stop it first", run.cause),
+            return Precondition::Busy.reject(format!(
+                "another rebalance is in progress ({}): wait for it, or stop it first",
+                run.cause
             ));
         }
         None => {}

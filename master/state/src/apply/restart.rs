@@ -11,7 +11,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, plan, precondition,
+    ApplyCommandResult, ApplyContext, plan,
     workloads::{completions, service::changeable},
 };
 use crate::command::{CommandOutcome, DesiredChange, NewInstance, ObjectKind, Precondition, Rejection};
@@ -29,7 +29,7 @@ pub(super) fn instance(
     let (name, service_name) = (step.state.instance_name(&old), &service.spec.name);
     if service.spec.mode.is_job() {
         let message = format!("{name} belongs to a job: run it again with skein job run {service_name}");
-        return Err(precondition(Precondition::WrongMode, message));
+        return Precondition::WrongMode.reject(message);
     }
     let has_successor = step.state.instances_in(id, old.slot).any(|one| one.id != instance && one.is_live());
     let obstacles = [
@@ -41,7 +41,7 @@ pub(super) fn instance(
     ];
     if let Some((_, why)) = obstacles.into_iter().find(|(applies, _)| *applies) {
         let message = format!("cannot restart {name}, because {why}: see skein service ps {service_name}");
-        return Err(precondition(Precondition::Busy, message));
+        return Precondition::Busy.reject(message);
     }
     let generation = service.generation_after(Some(&old));
     replace(step, &old, successor, generation);

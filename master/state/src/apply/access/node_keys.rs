@@ -9,7 +9,7 @@ use skein_common::{NodeId, access::Digest, event::EventReason, node::Node};
 use super::{announce, change, missing, valid};
 use crate::{
     access::{NODE_KEY_LIFE, NodeKey, Token, TokenKind},
-    apply::{ApplyCommandResult, ApplyContext, precondition},
+    apply::{ApplyCommandResult, ApplyContext},
     command::{CommandOutcome, ObjectKind, Precondition, Rejection},
     replay_rules::ReplayRule,
 };
@@ -30,25 +30,21 @@ pub(super) fn join_node(
     }
     let token = valid(step, digest)?;
     let TokenKind::Node { uses_left, name: only } = &token.kind else {
-        return Err(precondition(Precondition::InvalidToken, "this token is not a node join token"));
+        return Precondition::InvalidToken.reject("this token is not a node join token");
     };
     if !only.is_empty() && only != name {
-        let message = format!("this token is for node {only}, not for {name}");
-        return Err(precondition(Precondition::InvalidToken, message));
+        return Precondition::InvalidToken.reject(format!("this token is for node {only}, not for {name}"));
     }
     if token.join.removed_ids.contains(&node) || token.join.removed_names.contains(name) {
         let message = format!("node {name} was removed after this token was created");
-        return Err(precondition(Precondition::InvalidToken, message));
+        return Precondition::InvalidToken.reject(message);
     }
     // Otherwise a token that is not bound to a node could be used to take over any node.
     let owner = step.state.node(node).map(|known| known.description.name.clone());
     let has_other_key = own.is_none() && step.state.access.node_keys.contains_key(&node);
     if has_other_key && owner.is_some_and(|owner| owner != *only) {
-        let message = format!(
-            "this node already has a key: to replace the key, create a token for this node with skein cluster \
-             join-token node --node {name}"
-        );
-        return Err(precondition(Precondition::InvalidToken, message));
+        return Precondition::InvalidToken.reject(format!("this node already has a key: to replace the key, create a token for this node with skein cluster \
+             join-token node --node {name}"));
     }
     let is_bound =
         step.state.follows(ReplayRule::NodeKeyRules) && !only.is_empty() && !token.join.allow_rename;

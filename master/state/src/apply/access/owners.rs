@@ -11,7 +11,7 @@ use skein_common::{
 };
 
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, precondition},
+    apply::{ApplyCommandResult, ApplyContext},
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
     owners::{NameKind, Owner, claims},
     replay_rules::ReplayRule,
@@ -84,7 +84,7 @@ pub(crate) fn check_authorization_is_current(
         && state.access().user_of(*token, command.at) != Some(user)
     {
         let message = "the token was revoked, or its user's permissions have changed";
-        return Err(precondition(Precondition::StaleAuthorization, message));
+        return Precondition::StaleAuthorization.reject(message);
     }
     let Actor::Deployer { authorized_at, .. } = command.actor else { return Ok(()) };
     let is_later = |revision: Revision| revision > authorized_at;
@@ -113,7 +113,7 @@ pub(crate) fn check_authorization_is_current(
     };
     if is_stale {
         let message = "the service or one of its names was modified concurrently: retry the request";
-        return Err(precondition(Precondition::StaleAuthorization, message));
+        return Precondition::StaleAuthorization.reject(message);
     }
     Ok(())
 }

@@ -33,7 +33,7 @@ pub(super) fn check(state: &ClusterState, new: &NetworkingConfig) -> Result<(), 
     let (from, to) = (state.network_mode(), new.mode());
     if let Some(mirror) = state.volumes().mirrors().next().filter(|_| to < from || !new.encryption()) {
         let message = format!("the replicated {} must stay in the encrypted tunnel", mirror.describe());
-        return Err(precondition(Precondition::InUse, message));
+        return Precondition::InUse.reject(message);
     }
     if from == to {
         return Ok(());
@@ -120,21 +120,19 @@ fn check_ranges(state: &ClusterState, new: &NetworkingConfig) -> Result<(), Reje
     }
     let services = new.service_addresses();
     if let Some(range) = new.instance_addresses().iter().find(|range| range.overlaps(services)) {
-        let message = format!(
+        return Precondition::InUse.reject(format!(
             "networking.instance_addresses ({range}) overlaps networking.service_addresses ({services})"
-        );
-        return Err(precondition(Precondition::InUse, message));
+        ));
     }
     let current = state.settings.config.networking.instance_addresses();
     if !new.instance_addresses().starts_with(current)
         && state.instances().any(|one| held_address(one).is_some())
     {
         let current: Vec<_> = current.iter().map(ToString::to_string).collect();
-        let message = format!(
+        return Precondition::InUse.reject(format!(
             "networking.instance_addresses must begin with {} while instances have addresses",
             current.join(",")
-        );
-        return Err(precondition(Precondition::InUse, message));
+        ));
     }
     Ok(())
 }

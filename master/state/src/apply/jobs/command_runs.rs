@@ -19,7 +19,6 @@ use crate::{
     apply::{
         ApplyCommandResult, ApplyContext,
         access::owners,
-        precondition,
         workloads::service::{changeable, check_free, check_published, resolve},
     },
     command::{CommandOutcome, Precondition, Rejection},
@@ -59,13 +58,13 @@ pub(in crate::apply) fn run_one_off(
     let name = &owner.spec.name;
     if owner.owner.is_some() {
         let message = format!("{name} is a run: specify the service that it belongs to");
-        return Err(precondition(Precondition::WrongMode, message));
+        return Precondition::WrongMode.reject(message);
     }
     let others = step.state.runs_of(id).filter(|run| run.purpose == Some(RunPurpose::OneOff));
     if others.filter(|run| run.runs_now() && !run.deleting).count() >= MAX_RUNS {
         let message =
             format!("{name} is already running {MAX_RUNS} one-off commands: wait for one to finish");
-        return Err(precondition(Precondition::LimitReached, message));
+        return Precondition::LimitReached.reject(message);
     }
     let own = one_off.own_job().map(|job| admit(step.state, &owner, run, job)).transpose()?;
     let job = own.as_deref().cloned().unwrap_or_else(|| one_off.job(&owner.spec));
@@ -92,17 +91,16 @@ fn admit(
 ) -> Result<Arc<ServiceSpec>, Rejection> {
     if (&job.name, job.stack()) != (&owner.spec.name, owner.spec.stack()) {
         let message = format!("the spec of a run must have the name and the stack of {}", owner.spec.name);
-        return Err(precondition(Precondition::Immutable, message));
+        return Precondition::Immutable.reject(message);
     }
     if state.follows(ReplayRule::RunAliases)
         && job.known_labels().uses_aliases()
         && (state.network_mode() != NetworkMode::Routed || owner.spec.is_proxied())
     {
-        let message = format!(
+        return Precondition::WrongMode.reject(format!(
             "a run can share the names of {} only on the kernel path of a routed network: omit --use-aliases",
             job.name
-        );
-        return Err(precondition(Precondition::WrongMode, message));
+        ));
     }
     check_published(state, run, &job)?;
     resolve(state, &Arc::new(job))

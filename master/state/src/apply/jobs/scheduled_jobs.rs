@@ -20,7 +20,7 @@ use skein_common::{
 
 use crate::{
     apply::{
-        ApplyCommandResult, ApplyContext, config, precondition,
+        ApplyCommandResult, ApplyContext, config,
         workloads::{
             generation,
             job_updates::spec_of_run,
@@ -181,16 +181,11 @@ pub(in crate::apply) fn run_now(
     let name = service.spec.name.clone();
     if !service.spec.mode.is_job() {
         let mode = service.spec.mode.name();
-        return Err(precondition(
-            Precondition::WrongMode,
-            format!("service {name} is a {mode} service: only jobs can be run"),
-        ));
+        let message = format!("service {name} is a {mode} service: only jobs can be run");
+        return Precondition::WrongMode.reject(message);
     }
     if service.is_stopping() {
-        return Err(precondition(
-            Precondition::Busy,
-            format!("job {name} is stopping: retry when it has stopped"),
-        ));
+        return Precondition::Busy.reject(format!("job {name} is stopping: retry when it has stopped"));
     }
     if service.spec.schedule.is_none() {
         check_start(step.state, &service)?;
@@ -214,10 +209,8 @@ pub(in crate::apply) fn run_now(
 fn rerun_job(step: &mut ApplyContext<'_>, service: &Service) -> ApplyCommandResult {
     let name = &service.spec.name;
     if service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Running) {
-        return Err(precondition(
-            Precondition::Busy,
-            format!("job {name} is still running: wait for it to finish, or remove it"),
-        ));
+        let message = format!("job {name} is still running: wait for it to finish, or remove it");
+        return Precondition::Busy.reject(message);
     }
     // A secret may have changed during the previous run.
     let latest = config::resolve(step.state, &service.spec)
@@ -240,10 +233,7 @@ pub(in crate::apply) fn control(
     let service = changeable(step.state, id, expected)?;
     let mut spec = ServiceSpec::clone(&service.spec);
     let Some(schedule) = &mut spec.schedule else {
-        return Err(precondition(
-            Precondition::WrongMode,
-            format!("service {} has no schedule", service.spec.name),
-        ));
+        return Precondition::WrongMode.reject(format!("service {} has no schedule", service.spec.name));
     };
     if schedule.suspend == suspend {
         return Ok(CommandOutcome::Service(id));

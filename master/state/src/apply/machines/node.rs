@@ -23,7 +23,7 @@ use crate::{
         check_etag,
         instances::observe::progress::{self, ProgressEvent, ProgressOutcome},
         jobs::job,
-        networks, node_available, precondition,
+        networks, node_available,
         volumes::{lost_data, mirrors, volume_tasks},
     },
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
@@ -53,22 +53,16 @@ pub(in crate::apply) fn register(
     match known {
         None => join(step, id, description, incarnation),
         Some(node) if incarnation < node.incarnation => {
-            return Err(precondition(
-                Precondition::NodeConflict,
-                format!(
+            return Precondition::NodeConflict.reject(format!(
                     "node {} is already registered with incarnation {}, which is newer than {incarnation}: two agents share a data directory, or the directory was restored from a copy",
                     node.description.name, node.incarnation
-                ),
-            ));
+                ));
         }
         Some(node) if incarnation == node.incarnation && is_elsewhere(&node.description, description) => {
-            return Err(precondition(
-                Precondition::NodeConflict,
-                format!(
+            return Precondition::NodeConflict.reject(format!(
                     "node {} at {} is already registered with incarnation {incarnation}: two agents have copies of the same data directory; delete one of the copies",
                     node.description.name, node.description.address
-                ),
-            ));
+                ));
         }
         Some(node) => rejoin(step, &node, description, incarnation),
     }
@@ -318,12 +312,9 @@ fn waits_for(slot: skein_common::instance::Slot, node: NodeId) -> bool {
 fn check_idle(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
     let name = &node.description.name;
     if node.liveness != Liveness::Down {
-        return Err(precondition(
-            Precondition::InUse,
-            format!(
-                "node {name} is {:?}: stop its agent and wait until the node is Down, or use force",
-                node.liveness
-            ),
+        return Precondition::InUse.reject(format!(
+            "node {name} is {:?}: stop its agent and wait until the node is Down, or use force",
+            node.liveness
         ));
     }
     let live = state
@@ -332,11 +323,8 @@ fn check_idle(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
         .filter(|i| !state.service(i.service).is_some_and(|s| s.spec.mode.is_per_node()))
         .count();
     if live > 0 {
-        return Err(precondition(
-            Precondition::InUse,
-            format!(
-                "node {name} still has {live} instances: wait until they have been replaced, or use force"
-            ),
+        return Precondition::InUse.reject(format!(
+            "node {name} still has {live} instances: wait until they have been replaced, or use force"
         ));
     }
     Ok(())
@@ -345,9 +333,7 @@ fn check_idle(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
 fn check_name_is_free(state: &ClusterState, id: NodeId, name: &str) -> Result<(), Rejection> {
     let Some(owner) = state.node_by_name(name).filter(|owner| owner.id != id) else { return Ok(()) };
     let idle = owner.liveness == Liveness::Down && !state.instances_on(owner.id).any(|i| i.is_live());
-    Err(precondition(
-        Precondition::NodeConflict,
-        if idle {
+    Precondition::NodeConflict.reject(if idle {
             format!(
                 "the name {name} belongs to node {}, which is down and has no active instances: remove that node first (skein node rm {name})",
                 owner.id
@@ -357,8 +343,7 @@ fn check_name_is_free(state: &ClusterState, id: NodeId, name: &str) -> Result<()
                 "the name {name} belongs to node {}, which is in use: start this agent with a different name",
                 owner.id
             )
-        },
-    ))
+        })
 }
 
 fn not_found(id: NodeId) -> Rejection {

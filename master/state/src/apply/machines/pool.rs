@@ -23,7 +23,7 @@ use skein_common::{
 
 use super::{node, pool_verification};
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, check_etag, precondition},
+    apply::{ApplyCommandResult, ApplyContext, check_etag},
     command::{CommandOutcome, ObjectKind, PoolChange, PoolStep, Precondition, Rejection},
     replay_rules::ReplayRule,
 };
@@ -84,13 +84,10 @@ pub(in crate::apply) fn update(
     }
     let identity = |spec: &PoolSpec| (spec.name.clone(), spec.provider.name());
     if identity(&pool.spec) != identity(spec) && !pool.nodes.is_empty() {
-        return Err(precondition(
-            Precondition::InUse,
-            format!(
-                "pool {} has {} nodes: its name and provider type cannot be changed until the pool is empty",
-                pool.spec.name,
-                pool.nodes.len()
-            ),
+        return Precondition::InUse.reject(format!(
+            "pool {} has {} nodes: its name and provider type cannot be changed until the pool is empty",
+            pool.spec.name,
+            pool.nodes.len()
         ));
     }
     if step.state.follows(ReplayRule::PoolUpkeep) {
@@ -119,18 +116,13 @@ pub(in crate::apply) fn scale(
     let (name, spec) = (pool.spec.name.clone(), pool.spec.clone());
     if let Some(size) = size {
         if spec.provider.is_static() {
-            return Err(precondition(
-                Precondition::WrongMode,
-                format!("pool {name} is static and cannot be scaled: add or remove nodes manually"),
-            ));
+            let message = format!("pool {name} is static and cannot be scaled: add or remove nodes manually");
+            return Precondition::WrongMode.reject(message);
         }
         if size.nodes < spec.min || size.nodes > spec.max {
-            return Err(precondition(
-                Precondition::OutOfBounds,
-                format!(
-                    "pool {name} is limited to between {} and {} nodes: change min or max to scale it to {}",
-                    spec.min, spec.max, size.nodes
-                ),
+            return Precondition::OutOfBounds.reject(format!(
+                "pool {name} is limited to between {} and {} nodes: change min or max to scale it to {}",
+                spec.min, spec.max, size.nodes
             ));
         }
     }
@@ -158,13 +150,10 @@ pub(in crate::apply) fn delete(
     check_etag(ObjectKind::Pool, expected, pool.modified_revision)?;
     let name = &pool.spec.name;
     if !force && !pool.nodes.is_empty() {
-        return Err(precondition(
-            Precondition::InUse,
-            format!(
+        return Precondition::InUse.reject(format!(
                 "pool {name} has {} nodes: set min to 0 and wait until the pool is empty, or use force to delete the pool and keep its nodes",
                 pool.nodes.len()
-            ),
-        ));
+            ));
     }
     step.state.pools.remove(&id);
     emit_pool_event(step, EventSeverity::Info, EventReason::PoolDeleted, format!("pool {name} deleted"));

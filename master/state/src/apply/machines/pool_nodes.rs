@@ -9,7 +9,7 @@ use skein_common::{
 
 use crate::{
     ClusterState,
-    apply::{ApplyContext, precondition},
+    apply::ApplyContext,
     command::{Precondition, Rejection},
     replay_rules::ReplayRule,
 };
@@ -41,10 +41,9 @@ pub(in crate::apply) fn check_activation(state: &ClusterState, node: NodeId) -> 
         return Ok(());
     }
     let name = state.node_name(node);
-    let message = format!(
+    Precondition::InUse.reject(format!(
         "node {name} cannot be activated, because its pool is deleting the machine; see skein pool ls"
-    );
-    Err(precondition(Precondition::InUse, message))
+    ))
 }
 
 /// Starts the time that a machine gets to join again. That of a dead node is needed for its replacement.

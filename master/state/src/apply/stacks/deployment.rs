@@ -33,7 +33,7 @@ use crate::{
 pub(in crate::apply) fn deploy(step: &mut ApplyContext<'_>, deploy: &DeployStack) -> ApplyCommandResult {
     if deploy.unchanged_since.is_some_and(|since| step.state.has_stack_changed(deploy, since)) {
         let message = format!("stack {} was changed concurrently: check it, then retry", deploy.stack);
-        return Err(precondition(Precondition::StalePlan, message));
+        return Precondition::StalePlan.reject(message);
     }
     let mut copy = step.state.clone();
     let mut trial = ApplyContext { state: &mut copy, actor: step.actor, changes: Vec::new() };
@@ -118,7 +118,7 @@ fn end_removal(state: &mut ClusterState, stack: &str) -> Result<(), Rejection> {
     }
     let volumes = if removal.volumes.is_empty() { "" } else { " with its volumes" };
     let message = format!("stack {stack} is being removed{volumes}: retry when that has finished");
-    Err(precondition(Precondition::BeingDeleted, message))
+    Precondition::BeingDeleted.reject(message)
 }
 
 fn start_or_stop(

@@ -12,7 +12,7 @@ use crate::{
     apply::{
         ApplyCommandResult, ApplyContext,
         jobs::scheduled_jobs,
-        plan, precondition, restart,
+        plan, restart,
         workloads::{generation::SpecOrigin, service, stops},
     },
     command::{Actor, CommandOutcome, DependencyRelease, NewInstance, ObjectKind, Precondition, Rejection},
@@ -87,7 +87,7 @@ fn create(
     check_names(step.state, command)?;
     if let Some(new) = instances.iter().find(|new| new.placed.is_none()) {
         let message = format!("cannot create a container in {}: {}", command.stack, new.explanation);
-        return Err(precondition(Precondition::Busy, message));
+        return Precondition::Busy.reject(message);
     }
     for new in instances {
         if step.state.service(new.service).is_some_and(|service| {

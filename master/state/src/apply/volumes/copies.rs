@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     apply::{
-        ApplyContext, precondition,
+        ApplyContext,
         stacks::{deployment, stack_commands},
     },
     command::{Precondition, Rejection},
@@ -20,7 +20,7 @@ use crate::{
 
 pub(super) fn deploy(step: &mut ApplyContext<'_>, deploy: &DeployStack) -> Result<(), Rejection> {
     if step.state.seal(&deploy.stack).is_none() {
-        return Err(precondition(Precondition::WrongMode, format!("{} is not a sealed copy", deploy.stack)));
+        return Precondition::WrongMode.reject(format!("{} is not a sealed copy", deploy.stack));
     }
     deployment::deploy(step, deploy).map(drop)
 }

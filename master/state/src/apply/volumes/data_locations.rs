@@ -12,7 +12,7 @@ use skein_common::{
 
 use super::mirrors;
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, plan, precondition, workloads::service::changeable},
+    apply::{ApplyCommandResult, ApplyContext, plan, workloads::service::changeable},
     command::{CommandOutcome, DesiredChange, Precondition, Rejection},
     replay_rules::ReplayRule,
     state::{ClusterState, DataKind, DataRecord, Service, VolumeRecord},
@@ -126,10 +126,9 @@ fn check_unused(state: &ClusterState, change: &VolumeMove) -> Result<(), Rejecti
         return Ok(());
     }
     let node = state.node_name(change.from);
-    let message = format!(
+    Precondition::InUse.reject(format!(
         "a service was started or changed during the move, so the data stays on {node}: stop it, then retry"
-    );
-    Err(precondition(Precondition::InUse, message))
+    ))
 }
 
 /// Also replaces the pending instances, which an earlier plan could otherwise still place on the copies.

@@ -295,7 +295,7 @@ pub(in crate::apply) fn check_removal(state: &ClusterState, node: &Node) -> Resu
             };
             let message =
                 format!("node {name} has the current copy of the replicated {}: {remedy}", mirror.describe());
-            return Err(precondition(Precondition::InUse, message));
+            return Precondition::InUse.reject(message);
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ use skein_common::{
 };
 
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, jobs::job, plan, precondition},
+    apply::{ApplyCommandResult, ApplyContext, jobs::job, plan},
     command::{CommandOutcome, DesiredChange, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
     replay_rules::ReplayRule,
     state::{
@@ -72,7 +72,7 @@ fn follow(
             let is_in_the_way = |present: &StopCause| present.is_under_way() || *cause == StopCause::Backup;
             if known.hold().is_some_and(is_in_the_way) {
                 let message = format!("{name} is stopped for a backup or restore that has not succeeded yet");
-                return Err(precondition(Precondition::Busy, message));
+                return Precondition::Busy.reject(message);
             }
             stop(step, service, slot, cause);
             ReplicaBackups { stopped_for: Some(cause.clone()), ..known }

@@ -13,7 +13,7 @@ use skein_common::{
 
 use super::{copies, data_locations, mirrors, volume_backups};
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, precondition, workloads::stops},
+    apply::{ApplyCommandResult, ApplyContext, workloads::stops},
     command::{CommandOutcome, Precondition, Rejection},
     replay_rules::ReplayRule,
     state::{ClusterSettings, DataRecord, VolumeRecord},
@@ -27,7 +27,7 @@ use crate::{
 
 pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, update: &VolumeUpdate) -> ApplyCommandResult {
     if update.sequence != step.state.volume_tasks.sequence {
-        return Err(precondition(Precondition::Busy, "another volume task was updated in the meantime"));
+        return Precondition::Busy.reject("another volume task was updated in the meantime");
     }
     let before = step.state.clone();
     if let Err(rejection) = update.effects.iter().try_for_each(|effect| apply_effect(step, effect)) {
@@ -99,7 +99,7 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         // Data may have arrived, or another copy may have been lost, since the leader's decision.
         VolumeEffect::NodeRetired(node) if !step.state.is_vacant(*node) => {
             let message = format!("node {} is still needed", step.state.node_name(*node));
-            return Err(precondition(Precondition::InUse, message));
+            return Precondition::InUse.reject(message);
         }
         // See `node::follow_operation`.
         VolumeEffect::Availability { .. } | VolumeEffect::LeaveTraffic(_) | VolumeEffect::NodeRetired(_) => {}

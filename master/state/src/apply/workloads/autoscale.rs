@@ -16,7 +16,7 @@ use skein_common::{
 };
 
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, precondition},
+    apply::{ApplyCommandResult, ApplyContext},
     command::{AutoscaleStep, CommandOutcome, DemandBucket, Precondition, Rejection},
     replay_rules::ReplayRule,
     state::{AutoscaleState, DemandHistory, ManualFloor, Service},
@@ -113,14 +113,11 @@ pub(in crate::apply) fn scale_manually(
         return Ok(kept);
     };
     if replicas != 0 && !(policy.min..=policy.max).contains(&replicas) {
-        return Err(precondition(
-            Precondition::OutOfBounds,
-            format!(
+        return Precondition::OutOfBounds.reject(format!(
                 "cannot scale to {replicas}, outside the autoscaling range of {} to {} for service {}: change the \
                  policy's min or max, or set its mode to off, then apply; to stop the service, scale it to 0",
                 policy.min, policy.max, service.spec.name
-            ),
-        ));
+            ));
     }
     let at = step.state.time;
     let before = service.spec.replicas().unwrap_or_default();

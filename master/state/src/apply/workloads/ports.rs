@@ -28,12 +28,9 @@ pub(super) fn check_ports(state: &ClusterState, id: ServiceId, spec: &ServiceSpe
         let PortPublishing::Ingress { port: Some(number) } = port.publish else { continue };
         let sharer = state.sharing(number).map(|(owner, _)| owner).find(|owner| *owner != id);
         if let Some(name) = sharer.filter(|_| port.protocol == Protocol::Tcp).and_then(named) {
-            return Err(precondition(
-                Precondition::PortTaken,
-                format!(
+            return Precondition::PortTaken.reject(format!(
                     "spec.ports[{position}].published_port: {number}/tcp is shared by routes, of service {name} among others"
-                ),
-            ));
+                ));
         }
         let owner = state.ingress_owner(port.protocol, number).filter(|owner| *owner != id);
         if let Some(owner) = owner.and_then(|owner| state.services.get(&owner)) {
@@ -41,20 +38,17 @@ pub(super) fn check_ports(state: &ClusterState, id: ServiceId, spec: &ServiceSpe
                 && !spec.stack().is_empty()
                 && owner.owner.is_none()
                 && state.service_by_name(&spec.name).is_none();
-            return Err(precondition(
-                Precondition::PortTaken,
-                format!(
-                    "spec.ports[{position}].published_port: {number}/{} is published by service {}{}",
-                    port.protocol,
-                    owner.spec.name,
-                    if may_be_renamed {
-                        "; if that was renamed, add --prune or --remove-orphans"
-                    } else if state.follows(ReplayRule::ReleasedPorts) && !owner.spec.stack().is_empty() {
-                        "; stop that first, or use another port"
-                    } else {
-                        ""
-                    }
-                ),
+            return Precondition::PortTaken.reject(format!(
+                "spec.ports[{position}].published_port: {number}/{} is published by service {}{}",
+                port.protocol,
+                owner.spec.name,
+                if may_be_renamed {
+                    "; if that was renamed, add --prune or --remove-orphans"
+                } else if state.follows(ReplayRule::ReleasedPorts) && !owner.spec.stack().is_empty() {
+                    "; stop that first, or use another port"
+                } else {
+                    ""
+                }
             ));
         }
     }

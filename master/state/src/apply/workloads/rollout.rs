@@ -55,10 +55,7 @@ pub(in crate::apply) fn control(
         return roll_back_to(step, &service, to, None, matches!(control, RolloutControl::Revert { .. }));
     }
     let Some(rollout) = service.rollout.clone().filter(Rollout::is_in_progress) else {
-        return Err(precondition(
-            Precondition::NoRollout,
-            format!("service {name} has no rollout in progress"),
-        ));
+        return Precondition::NoRollout.reject(format!("service {name} has no rollout in progress"));
     };
     let (at, since) = (step.state.time, step.state.revision);
     let (rollout, reason, what) = match control {
@@ -108,12 +105,8 @@ fn check_single_change(state: &ClusterState, service: &Service, to: Generation) 
         "" => "update the service".to_owned(),
         stack => format!("run skein stack rollback {stack}"),
     };
-    let message = format!(
-        "service {} was changed in place after generation {} was deployed: to undo only that change, {undo}; to undo \
-         both, add --to {to}",
-        service.spec.name, amended.generation
-    );
-    Err(precondition(Precondition::NoEarlierGeneration, message))
+    Precondition::NoEarlierGeneration.reject(format!("service {} was changed in place after generation {} was deployed: to undo only that change, {undo}; to undo \
+         both, add --to {to}", service.spec.name, amended.generation))
 }
 
 /// `failure`: the reason for an automatic rollback; `None` = a user requested it.
@@ -128,10 +121,7 @@ fn roll_back_to(
     let kept = kept_spec(step.state, service, to)?;
     if let Some((frontend, _)) = step.state.handovers_to(service.id).next() {
         let stack = service.spec.stack();
-        let message = format!(
-            "service {name} is taking over {frontend}, which a rollback of this service alone would remove: run skein stack rollback {stack}"
-        );
-        return Err(precondition(Precondition::InUse, message));
+        return Precondition::InUse.reject(format!("service {name} is taking over {frontend}, which a rollback of this service alone would remove: run skein stack rollback {stack}"));
     }
     // The number of replicas is not part of the rollback.
     let mut spec = ServiceSpec { mode: service.spec.mode, ..ServiceSpec::clone(&kept) };

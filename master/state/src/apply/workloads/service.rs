@@ -213,13 +213,10 @@ pub(in crate::apply) fn scale(
 ) -> ApplyCommandResult {
     let service = changeable(step.state, id, expected)?;
     let Some(before) = service.spec.replicas() else {
-        return Err(precondition(
-            Precondition::WrongMode,
-            format!(
-                "service {} is a {} service and cannot be scaled",
-                service.spec.name,
-                service.spec.mode.name()
-            ),
+        return Precondition::WrongMode.reject(format!(
+            "service {} is a {} service and cannot be scaled",
+            service.spec.name,
+            service.spec.mode.name()
         ));
     };
     let mut spec = ServiceSpec::clone(&service.spec);
@@ -287,12 +284,9 @@ pub(in crate::apply) fn changeable(
 pub(in crate::apply) fn check_no_run(state: &ClusterState, service: &Service) -> Result<(), Rejection> {
     let Some(owner) = service.owner else { return Ok(()) };
     let owner = state.services.get(&owner).map_or_else(|| owner.to_string(), |owner| owner.spec.name.clone());
-    Err(precondition(
-        Precondition::Immutable,
-        format!(
-            "{} is a run of {owner} and cannot be changed: update {owner} instead, which affects future runs",
-            service.spec.name
-        ),
+    Precondition::Immutable.reject(format!(
+        "{} is a run of {owner} and cannot be changed: update {owner} instead, which affects future runs",
+        service.spec.name
     ))
 }
 
@@ -341,24 +335,18 @@ pub(in crate::apply) fn check_same_identity(
     after: &ServiceSpec,
 ) -> Result<(), Rejection> {
     if before.name != after.name {
-        return Err(precondition(
-            Precondition::Immutable,
-            format!(
-                "spec.name cannot be changed from {:?} to {:?}: create a new service",
-                before.name, after.name
-            ),
+        return Precondition::Immutable.reject(format!(
+            "spec.name cannot be changed from {:?} to {:?}: create a new service",
+            before.name, after.name
         ));
     }
     if std::mem::discriminant(&before.mode) == std::mem::discriminant(&after.mode) {
         return Ok(());
     }
-    Err(precondition(
-        Precondition::Immutable,
-        format!(
-            "spec.mode cannot be changed from {} to {}: create a new service",
-            before.mode.name(),
-            after.mode.name()
-        ),
+    Precondition::Immutable.reject(format!(
+        "spec.mode cannot be changed from {} to {}: create a new service",
+        before.mode.name(),
+        after.mode.name()
     ))
 }
 

@@ -37,7 +37,7 @@ pub(in crate::apply) fn control(
     let name = pool.spec.name.clone();
     if pool.spec.provider.is_static() {
         let text = format!("pool {name} is static and cannot create machines: add or remove nodes manually");
-        return Err(precondition(Precondition::WrongMode, text));
+        return Precondition::WrongMode.reject(text);
     }
     match control {
         // A repeated command must not replace the successors as well.

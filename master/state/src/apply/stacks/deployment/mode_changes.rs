@@ -10,7 +10,7 @@ use skein_common::ServiceId;
 
 use crate::{
     apply::{
-        ApplyContext, precondition,
+        ApplyContext,
         workloads::{project_homes, service},
     },
     command::{Actor, CommandKind, Precondition, Rejection},
@@ -70,20 +70,20 @@ pub(super) fn check_unused(before: &ClusterState, deploy: &DeployStack) -> Resul
             let run = &run.spec.name;
             let message =
                 format!("{problem}, which would end {run}: wait for it, or run skein service rm {run}");
-            return Err(precondition(Precondition::InUse, message));
+            return Precondition::InUse.reject(message);
         }
         // A restored state does not know which containers have started since its backup.
         if before.recovery().is_some() {
             let message =
                 format!("{problem}, but a recovery is in progress: run skein recovery finish first");
-            return Err(precondition(Precondition::Busy, message));
+            return Precondition::Busy.reject(message);
         }
         let mut instances = runs_and_owner(before, old.id).flat_map(|id| before.instances_of(id));
         if let Some(instance) = instances.find(|one| one.occupies().is_some() && !one.lost) {
             let instance = before.instance_name(instance);
             let message =
                 format!("{problem}, but {instance} has not stopped: run skein service rm {name} first");
-            return Err(precondition(Precondition::Busy, message));
+            return Precondition::Busy.reject(message);
         }
     }
     Ok(())

@@ -10,8 +10,7 @@ use skein_common::{
 };
 
 use crate::{
-    apply::precondition,
-    command::{Precondition, Rejection},
+    apply::command::{Precondition, Rejection},
     state::ClusterState,
 };
 
@@ -29,9 +28,7 @@ pub(super) fn check(
     let others = |owner: &ServiceId| *owner != id;
     check_certificates(state, spec)?;
     for (position, route) in spec.routes.iter().enumerate() {
-        let refuse = |why: String| {
-            Err(precondition(Precondition::PortTaken, format!("spec.routes[{position}]: {why}")))
-        };
+        let refuse = |why: String| Precondition::PortTaken.reject(format!("spec.routes[{position}]: {why}"));
         for (key, has_tls) in route.claimed_keys() {
             let listen = key.listen;
             if let Some(owner) = state.route_owner(&key).filter(others) {
