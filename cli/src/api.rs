@@ -25,7 +25,7 @@ use skein_proto::{
 
 use crate::{
     connection::Connection,
-    failure::Failure,
+    failure::{Failure, Result},
     masters::{FailoverClient, RetrySafety},
 };
 
@@ -145,7 +145,7 @@ macro_rules! respond {
     };
 }
 
-type CallResult<T = ()> = Result<T, Failure>;
+type CallResult<T = ()> = Result<T>;
 
 mod backups;
 mod certificates;
@@ -358,7 +358,7 @@ impl ApiClient {
         Self { masters, consistency: consistency.into() }
     }
 
-    pub async fn restart_instance(&self, instance: &v1::Instance) -> Result<v1::Service, Failure> {
+    pub async fn restart_instance(&self, instance: &v1::Instance) -> Result<v1::Service> {
         let request = write_request!(RestartInstanceRequest {
             service: instance.service_id.clone(),
             instance: instance.id.clone()
@@ -367,7 +367,7 @@ impl ApiClient {
     }
 
     /// Returns the services that have all these labels. An empty value matches any value.
-    pub async fn services(&self, labels: &[(&str, &str)]) -> Result<Vec<Service>, Failure> {
+    pub async fn services(&self, labels: &[(&str, &str)]) -> Result<Vec<Service>> {
         let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let request = v1::ListServicesRequest {
             page_size: PAGE,
@@ -379,12 +379,7 @@ impl ApiClient {
     }
 
     /// Fixes the pool at this number of nodes; `None` removes the override.
-    pub async fn scale_pool(
-        &self,
-        pool: &str,
-        nodes: Option<u32>,
-        hold: Duration,
-    ) -> Result<v1::Pool, Failure> {
+    pub async fn scale_pool(&self, pool: &str, nodes: Option<u32>, hold: Duration) -> Result<v1::Pool> {
         let request = write_request!(ScalePoolRequest {
             pool: pool.to_owned(),
             nodes,
@@ -397,7 +392,7 @@ impl ApiClient {
         &self,
         specs: Vec<v1::PoolSpec>,
         replicas: std::collections::HashMap<String, u32>,
-    ) -> Result<v1::SimulatePoolsResponse, Failure> {
+    ) -> Result<v1::SimulatePoolsResponse> {
         let request = v1::SimulatePoolsRequest { pools: specs, replicas };
         call!(self, RetrySafety::Read, pools.simulate_pools(request))
     }
@@ -407,7 +402,7 @@ impl ApiClient {
         node: &str,
         availability: v1::Availability,
         drain_within: Option<Duration>,
-    ) -> Result<Node, Failure> {
+    ) -> Result<Node> {
         let request = write_request!(UpdateNodeRequest {
             node: node.to_owned(),
             availability: availability.into(),
@@ -421,7 +416,7 @@ impl ApiClient {
         &self,
         node: &Node,
         labels: std::collections::HashMap<String, String>,
-    ) -> Result<Node, Failure> {
+    ) -> Result<Node> {
         let request = write_request!(UpdateNodeRequest {
             node: node.id.clone(),
             labels: Some(v1::NodeLabels { labels }),
@@ -431,7 +426,7 @@ impl ApiClient {
     }
 
     /// Returns the latest `limit` events for a subject, or for all subjects if it is empty, in chronological order.
-    pub async fn events(&self, subject: &str, limit: usize) -> Result<Vec<Event>, Failure> {
+    pub async fn events(&self, subject: &str, limit: usize) -> Result<Vec<Event>> {
         let mut request = v1::ListEventsRequest {
             subject: subject.to_owned(),
             page_size: u32::try_from(limit).unwrap_or(PAGE).clamp(1, PAGE),
@@ -453,7 +448,7 @@ impl ApiClient {
     }
 
     /// Returns the alert configuration and its etag.
-    pub async fn alert_config(&self) -> Result<(v1::AlertConfig, String), Failure> {
+    pub async fn alert_config(&self) -> Result<(v1::AlertConfig, String)> {
         let request = v1::GetAlertConfigRequest { consistency: self.consistency };
         let got = call!(self, RetrySafety::Read, alerts.get_alert_config(request))?;
         Ok((got.config.unwrap_or_default(), got.etag))
@@ -465,7 +460,7 @@ impl ApiClient {
         expression: &str,
         range: Duration,
         step: Option<Duration>,
-    ) -> Result<v1::QueryMetricsResponse, Failure> {
+    ) -> Result<v1::QueryMetricsResponse> {
         let (range, step) = (Some(duration_to_wire(range)), step.map(duration_to_wire));
         let request =
             v1::QueryMetricsRequest { expression: expression.to_owned(), range, step, ..Default::default() };
@@ -475,7 +470,7 @@ impl ApiClient {
     pub async fn query_metric_range(
         &self,
         request: v1::QueryMetricsRequest,
-    ) -> Result<v1::QueryMetricsResponse, Failure> {
+    ) -> Result<v1::QueryMetricsResponse> {
         call!(self, RetrySafety::Read, metrics.query_metrics(request))
     }
 
@@ -484,7 +479,7 @@ impl ApiClient {
         service: &str,
         window: Duration,
         by_node: bool,
-    ) -> Result<Vec<v1::PortBalance>, Failure> {
+    ) -> Result<Vec<v1::PortBalance>> {
         let window = Some(duration_to_wire(window));
         let request = v1::GetBalanceRequest { service: service.to_owned(), window, by_node };
         Ok(call!(self, RetrySafety::Read, balance.get_balance(request))?.ports)
@@ -492,7 +487,7 @@ impl ApiClient {
 
     /// The status of the first member that knows a leader, if there is one. A master that was removed keeps responding,
     /// but only for itself. Later calls go to the master whose status this returns.
-    pub async fn cluster_status(&self) -> Result<GetStatusResponse, Failure> {
+    pub async fn cluster_status(&self) -> Result<GetStatusResponse> {
         let mut status = self.status().await?;
         let first = status.name.clone();
         for _ in 1..self.masters.addresses().len() {
@@ -510,7 +505,7 @@ impl ApiClient {
         Ok(status)
     }
 
-    pub async fn add_master(&self, request: v1::AddMasterRequest) -> Result<Vec<v1::Member>, Failure> {
+    pub async fn add_master(&self, request: v1::AddMasterRequest) -> Result<Vec<v1::Member>> {
         Ok(call!(self, RetrySafety::Resumable, cluster.add_master(request))?.members)
     }
 }

@@ -13,7 +13,12 @@ use std::{
 
 use skein_output::{self as output, OutputFormat, TableRow};
 
-use crate::{api::ApiClient, conventions::ComposeConventions, failure::Failure, terminal::Terminal};
+use crate::{
+    api::ApiClient,
+    conventions::ComposeConventions,
+    failure::{Failure, Result},
+    terminal::Terminal,
+};
 
 pub struct App {
     pub api: ApiClient,
@@ -76,7 +81,7 @@ impl App {
     ///
     /// # Errors
     /// When standard output is closed.
-    pub fn print_list<T: TableRow>(&self, items: &[T]) -> Result<(), Failure> {
+    pub fn print_list<T: TableRow>(&self, items: &[T]) -> Result<()> {
         self.print_list_at(items, output::text::now())
     }
 
@@ -84,11 +89,7 @@ impl App {
     ///
     /// # Errors
     /// When standard output is closed.
-    pub fn print_list_at<T: TableRow>(
-        &self,
-        items: &[T],
-        now: skein_common::Timestamp,
-    ) -> Result<(), Failure> {
+    pub fn print_list_at<T: TableRow>(&self, items: &[T], now: skein_common::Timestamp) -> Result<()> {
         let format = if self.terminal.quiet && self.format == OutputFormat::Table {
             OutputFormat::Name
         } else {
@@ -101,7 +102,7 @@ impl App {
     ///
     /// # Errors
     /// When standard output is closed.
-    pub fn print_one<T: TableRow>(&self, item: &T) -> Result<(), Failure> {
+    pub fn print_one<T: TableRow>(&self, item: &T) -> Result<()> {
         Ok(self.terminal.print(&output::render_one(item, self.format))?)
     }
 
@@ -109,7 +110,7 @@ impl App {
     ///
     /// # Errors
     /// When standard output cannot be written, unless the reader closed the pipe.
-    pub fn print_done<T: TableRow>(&self, item: &T, sentence: &str) -> Result<(), Failure> {
+    pub fn print_done<T: TableRow>(&self, item: &T, sentence: &str) -> Result<()> {
         match self.format {
             OutputFormat::Table | OutputFormat::Wide if self.terminal.quiet => Ok(()),
             OutputFormat::Table | OutputFormat::Wide => self.report(&format!("{sentence}\n")),
@@ -123,7 +124,7 @@ impl App {
     ///
     /// # Errors
     /// As [`App::print_done`].
-    pub fn report(&self, text: &str) -> Result<(), Failure> {
+    pub fn report(&self, text: &str) -> Result<()> {
         if self.reports_to_stderr.get() {
             self.terminal.note(text.trim_end());
             return Ok(());
@@ -139,10 +140,7 @@ impl App {
     ///
     /// # Errors
     /// When `reading` fails or standard output is closed.
-    pub async fn until_stdout_closes<T>(
-        &self,
-        reading: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
+    pub async fn until_stdout_closes<T>(&self, reading: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             result = reading => result,
             () = self.terminal.closed() => Err(Failure::Output(io::ErrorKind::BrokenPipe.into())),

@@ -30,7 +30,7 @@ use self::{
 };
 use crate::{
     app::App,
-    failure::Failure,
+    failure::{Failure, Result},
     names::{self, NameKind},
 };
 
@@ -123,7 +123,7 @@ pub enum Command {
 ///
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: Command) -> Result<()> {
     match command {
         Command::Apply(args) => Box::pin(apply::run(app, args)).await,
         Command::Compose(args) => Box::pin(compose::run(app, *args)).await,
@@ -238,10 +238,10 @@ fn parse_labels(labels: &[String]) -> BTreeMap<String, String> {
 ///
 /// # Errors
 /// Returns the failure if there is only one, and otherwise the number of failures.
-pub async fn each<T, F, Fut>(app: &App, names: &[String], act: F) -> Result<Vec<T>, Failure>
+pub async fn each<T, F, Fut>(app: &App, names: &[String], act: F) -> Result<Vec<T>>
 where
     F: Fn(String) -> Fut,
-    Fut: Future<Output = Result<T, Failure>>,
+    Fut: Future<Output = Result<T>>,
 {
     let (mut done, mut failures) = (Vec::new(), Vec::new());
     for name in names {

@@ -15,7 +15,12 @@ use skein_compose::{
 };
 use skein_output::service::is_run;
 
-use crate::{app::App, failure::Failure, files, images::spec_of};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+    files,
+    images::spec_of,
+};
 
 #[derive(Debug, Default, clap::Args)]
 pub struct ProfileArgs {
@@ -32,7 +37,7 @@ struct GivenFiles {
 }
 
 impl GivenFiles {
-    fn load(app: &App, files: &[PathBuf], profiles: &ProfileArgs) -> Result<Self, Failure> {
+    fn load(app: &App, files: &[PathBuf], profiles: &ProfileArgs) -> Result<Self> {
         let sources = files.iter().map(|file| source(app, file)).collect::<Result<_, _>>()?;
         let mut environment = app.environment.clone();
         if !profiles.profile.is_empty() {
@@ -71,12 +76,7 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// When a file cannot be read or is invalid.
-pub fn read(
-    app: &App,
-    files: &[PathBuf],
-    stack: Option<&str>,
-    profiles: &ProfileArgs,
-) -> Result<Stack, Failure> {
+pub fn read(app: &App, files: &[PathBuf], stack: Option<&str>, profiles: &ProfileArgs) -> Result<Stack> {
     let given = GivenFiles::load(app, files, profiles)?;
     compose::read(&given.input(stack))
         .inspect(|stack| given.print_warnings(app, stack))
@@ -92,7 +92,7 @@ pub async fn read_in_deployed_dialect(
     files: &[PathBuf],
     stack: Option<&str>,
     profiles: &ProfileArgs,
-) -> Result<Stack, Failure> {
+) -> Result<Stack> {
     let given = GivenFiles::load(app, files, profiles)?;
     let mut result = compose::read(&given.input(stack));
     let name = result
@@ -115,13 +115,13 @@ pub async fn read_in_deployed_dialect(
     result.inspect(|stack| given.print_warnings(app, stack)).map_err(Failure::File)
 }
 
-async fn deployed_specs(app: &App, stack: &str) -> Result<Vec<ServiceSpec>, Failure> {
+async fn deployed_specs(app: &App, stack: &str) -> Result<Vec<ServiceSpec>> {
     let services = app.api.services(&[(STACK_LABEL, stack)]).await?;
     Ok(services.iter().filter(|one| !one.deleting && !is_run(one)).filter_map(spec_of).collect())
 }
 
 /// Only `skein compose` reads `COMPOSE_PROJECT_NAME`, so the files may be deployed under another name than `new`.
-async fn refuse_second_copy(app: &App, given: &GivenFiles, new: &str) -> Result<(), Failure> {
+async fn refuse_second_copy(app: &App, given: &GivenFiles, new: &str) -> Result<()> {
     let Ok((_, project)) = project::name(&given.input(None), &ProjectOptions::default()) else {
         return Ok(());
     };
@@ -153,7 +153,7 @@ fn is_standard_input(file: &Path) -> bool {
 
 /// # Errors
 /// When the file cannot be read as text.
-pub fn source(app: &App, file: &Path) -> Result<ComposeSource, Failure> {
+pub fn source(app: &App, file: &Path) -> Result<ComposeSource> {
     let name = if is_standard_input(file) { "standard input".to_owned() } else { file.display().to_string() };
     let bytes = files::read_argument(&app.folder, file, files::MAX_TEXT_BYTES);
     let text = bytes.map_err(|error| error.to_string());

@@ -21,6 +21,8 @@ pub const EXIT_NO_PLAN: u8 = 2;
 pub const EXIT_USAGE: u8 = 64;
 pub const EXIT_UNREACHABLE: u8 = 69;
 
+pub type Result<T, E = Failure> = std::result::Result<T, E>;
+
 /// Formats a [`Failure::Failed`].
 macro_rules! failed {
     ($($message:tt)*) => { $crate::failure::Failure::Failed(format!($($message)*)) };

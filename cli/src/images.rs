@@ -29,7 +29,10 @@ use skein_output::text::printable;
 use skein_proto::v1;
 
 pub use self::builds::build;
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct ResolveArgs {
@@ -69,7 +72,7 @@ pub async fn pin_stack(
     known: &[v1::Service],
     args: ResolveArgs,
     builds: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let resolve_image = args.resolve_image.or(stack.is_project.then_some(ResolveArg::Changed));
     let args = ResolveArgs { resolve_image, ..args };
     let mut notices = pin(app, stack, known, args.when()).await?.0;
@@ -92,7 +95,7 @@ pub async fn pin(
     stack: &mut Stack,
     known: &[v1::Service],
     when: ResolveWhen,
-) -> Result<(Vec<PinNotice>, BTreeMap<ImageQuery, ResolvedImage>), Failure> {
+) -> Result<(Vec<PinNotice>, BTreeMap<ImageQuery, ResolvedImage>)> {
     let deployed = deployed_specs(known);
     let queries = stream::iter(stack.image_queries(&deployed, when));
     let results =
@@ -111,7 +114,7 @@ pub async fn pin_update(
     known: &v1::Service,
     has_new_name: bool,
     args: ResolveArgs,
-) -> Result<(), Failure> {
+) -> Result<()> {
     // The cluster reports what is wrong with an invalid spec.
     let (Ok(mut spec), deployed) = (ServiceSpec::try_from(wire.clone()), spec_of(known)) else {
         return Ok(());
@@ -140,7 +143,7 @@ pub fn spec_of(service: &v1::Service) -> Option<ServiceSpec> {
     service.spec.clone()?.try_into().ok()
 }
 
-async fn resolve(app: &App, query: ImageQuery) -> Result<(ImageQuery, ResolvedImage), Failure> {
+async fn resolve(app: &App, query: ImageQuery) -> Result<(ImageQuery, ResolvedImage)> {
     let ImageQuery { image, stack, pushed_only, reuse_known, constraints } = query.clone();
     let request =
         v1::ResolveImageRequest { image, stack, pushed_only, reuse_known, constraints, remember: false };
@@ -153,7 +156,7 @@ async fn resolve(app: &App, query: ImageQuery) -> Result<(ImageQuery, ResolvedIm
 ///
 /// # Errors
 /// When a notice is an error.
-pub fn check(app: &App, notices: impl IntoIterator<Item = PinNotice>) -> Result<(), Failure> {
+pub fn check(app: &App, notices: impl IntoIterator<Item = PinNotice>) -> Result<()> {
     let (errors, others): (Vec<_>, Vec<_>) = notices.into_iter().partition(|notice| notice.is_error);
     report(app, others);
     let lines: Vec<_> =

@@ -24,7 +24,7 @@ use tonic_types::StatusExt as _;
 
 use crate::{
     connection::{ClientCredentials, Connection, MasterProblem, expects_encryption, is_socket, last_source},
-    failure::{ApiRejection, FailedMasterAttempt, Failure},
+    failure::{ApiRejection, FailedMasterAttempt, Failure, Result},
     ssh_tunnel,
 };
 
@@ -242,7 +242,7 @@ impl FailoverClient {
     }
 
     /// Checks once whether a master that has never responded expects an encrypted connection.
-    async fn check_encryption(&self, address: &str) -> Result<(), Failure> {
+    async fn check_encryption(&self, address: &str) -> Result<()> {
         let may_be = !self.reached.get() && self.plain.borrow_mut().get_mut(address).is_some_and(mem::take);
         if may_be && expects_encryption(address).await {
             return Err(Failure::Refused(ApiRejection::needs_encryption()));
@@ -254,7 +254,7 @@ impl FailoverClient {
     ///
     /// # Errors
     /// When the cluster rejects the request, or no master is reachable.
-    pub async fn call<T, F, Fut>(&self, repeat: RetrySafety, ask: F) -> Result<T, Failure>
+    pub async fn call<T, F, Fut>(&self, repeat: RetrySafety, ask: F) -> Result<T>
     where
         F: Fn(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
@@ -293,7 +293,7 @@ impl FailoverClient {
         &self,
         repeat: RetrySafety,
         ask: &dyn Fn(Connection) -> LocalBoxFuture<'a, Result<(), Status>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         let mut search = RequestRetry::begin(self, repeat);
         loop {
             let (attempt, verdict) = match self.connect().await {
@@ -382,11 +382,7 @@ impl<'a> RequestRetry<'a> {
     ///
     /// # Errors
     /// When the timeout has expired, or the master expects an encrypted connection.
-    pub async fn pause(
-        &mut self,
-        attempt: FailedMasterAttempt,
-        asked: Option<Duration>,
-    ) -> Result<(), Failure> {
+    pub async fn pause(&mut self, attempt: FailedMasterAttempt, asked: Option<Duration>) -> Result<()> {
         self.masters.check_encryption(&attempt.address).await?;
         let cut_short = self.left().is_zero() && self.tried.contains_key(&attempt.address);
         if !cut_short {

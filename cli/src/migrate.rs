@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fs};
 use skein_compose::{STACK_LABEL, service_name, stack::name_of_folder};
 use skein_output::service::{is_run, name};
 
-use crate::{app::App, failure::Failure, project::Project};
+use crate::{app::App, failure::Result, project::Project};
 
 /// What a command would do to the wrong stack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ fn choose<'a>(
 }
 
 /// Gives the project the name that it has in the cluster.
-pub async fn settle(app: &App, mut project: Project, effect: CommandEffect) -> Result<Project, Failure> {
+pub async fn settle(app: &App, mut project: Project, effect: CommandEffect) -> Result<Project> {
     let Some(earlier) = project.earlier.take() else { return Ok(project) };
     // The files themselves name that stack, so it cannot be another project's.
     let has_capitals = earlier.0.eq_ignore_ascii_case(&project.name);

@@ -6,7 +6,7 @@ use skein_output::{
     service::{self, StackSummary, is_run},
 };
 
-use crate::{api::ApiClient, failure::Failure};
+use crate::{api::ApiClient, failure::Result};
 
 /// The kind of object that a name belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl NameKind {
 ///
 /// # Errors
 /// When they cannot be listed.
-pub async fn all(api: &ApiClient, kind: NameKind) -> Result<Vec<String>, Failure> {
+pub async fn all(api: &ApiClient, kind: NameKind) -> Result<Vec<String>> {
     let mut names: Vec<String> = match kind {
         NameKind::Service => {
             let services = api.services(&[]).await?;

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until};
 use self::convergence::{GoalStatus, of_drained, of_removed, of_running, of_started};
 use crate::{
     app::App,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
     watch::{InstancesSubject, ResumableWatch, WatchUpdate},
 };
 
@@ -130,7 +130,7 @@ impl StartupWatch {
 ///
 /// # Errors
 /// `NotConverged` after the timeout, or when the user must act first.
-pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<(), Failure> {
+pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<()> {
     if args.detach || goals.is_empty() {
         return Ok(());
     }
@@ -242,7 +242,7 @@ fn next_command(goal: &WaitGoal) -> String {
 }
 
 /// Explains why instances stay on a node that is being drained: another instance of their service cannot be placed.
-async fn unplaced(app: &App, on_node: &[&Instance]) -> Result<Option<String>, Failure> {
+async fn unplaced(app: &App, on_node: &[&Instance]) -> Result<Option<String>> {
     let Some(left) = on_node.iter().find(|instance| !has_terminated(instance)) else { return Ok(None) };
     let service = found(app.api.service(&left.service_id).await)?;
     if service.and_then(|service| service.status).is_none_or(|status| status.pending == 0) {
@@ -278,7 +278,7 @@ impl<'a> GoalTracker<'a> {
         }
     }
 
-    async fn check_goals(&self, app: &App) -> Result<Vec<GoalStatus>, Failure> {
+    async fn check_goals(&self, app: &App) -> Result<Vec<GoalStatus>> {
         let mut standings = Vec::new();
         for goal in &self.goals {
             let standing = match goal {
@@ -342,7 +342,7 @@ impl<'a> GoalTracker<'a> {
     }
 
     /// Returns once all existing objects have been received.
-    async fn begin(&mut self) -> Result<(), Failure> {
+    async fn begin(&mut self) -> Result<()> {
         match self.watch.next().await {
             Ok(news) => self.take(news),
             Err(failure) if failure.is_not_found() => {}
@@ -352,7 +352,7 @@ impl<'a> GoalTracker<'a> {
     }
 
     /// Returns when the state should be checked again.
-    async fn changed(&mut self, looked: Instant, at_latest: Option<Instant>) -> Result<(), Failure> {
+    async fn changed(&mut self, looked: Instant, at_latest: Option<Instant>) -> Result<()> {
         let next =
             looked + looked.saturating_duration_since(self.last_change).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
         let next = at_latest.map_or(next, |latest| latest.min(next));
@@ -402,7 +402,7 @@ impl<'a> GoalTracker<'a> {
 }
 
 /// Turns "not found" into `None`.
-fn found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
+fn found<T>(answer: Result<T>) -> Result<Option<T>> {
     match answer {
         Ok(found) => Ok(Some(found)),
         Err(failure) if failure.is_not_found() => Ok(None),

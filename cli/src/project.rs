@@ -21,7 +21,7 @@ use skein_proto::v1::{ComposeDialect, Service};
 use crate::{
     app::App,
     compose_files::{self, ProfileArgs, read_file},
-    failure::Failure,
+    failure::{Failure, Result},
 };
 
 /// In order of preference.
@@ -114,7 +114,7 @@ fn or_listed(given: &[PathBuf], list: Option<&String>, separator: char) -> Vec<P
 }
 
 impl Project {
-    pub fn find(app: &App, args: &ProjectArgs) -> Result<Self, Failure> {
+    pub fn find(app: &App, args: &ProjectArgs) -> Result<Self> {
         let mut environment = app.environment.clone();
         if !args.profiles.profile.is_empty() {
             environment.insert(PROFILES_VARIABLE.to_owned(), args.profiles.profile.join(","));
@@ -201,7 +201,7 @@ impl Project {
     }
 
     /// Reads these services, or all active ones if there are none, and prints the warnings.
-    pub fn read(&self, app: &App, keys: &[String], with_dependencies: bool) -> Result<Stack, Failure> {
+    pub fn read(&self, app: &App, keys: &[String], with_dependencies: bool) -> Result<Stack> {
         let options = ProjectOptions { skips_dependencies: !with_dependencies, ..self.options(keys) };
         let mut stack = self.convert(&options)?;
         stack.warnings.iter().for_each(|warning| app.terminal.note(&warning.to_string()));
@@ -214,11 +214,11 @@ impl Project {
     }
 
     /// Reads these services and all active ones. If there are `keys`, only those services may be deployed.
-    pub fn read_quietly(&self, keys: &[String]) -> Result<Stack, Failure> {
+    pub fn read_quietly(&self, keys: &[String]) -> Result<Stack> {
         self.convert(&self.options(keys))
     }
 
-    fn convert(&self, options: &ProjectOptions) -> Result<Stack, Failure> {
+    fn convert(&self, options: &ProjectOptions) -> Result<Stack> {
         if self.sources.is_empty() {
             return Err(no_file());
         }
@@ -229,7 +229,7 @@ impl Project {
 
     /// Reads the file that the cluster has stored with the latest deployment; `None` = nothing is deployed. The result
     /// describes the project, but must not be deployed, because this directory lacks its paths.
-    pub async fn read_deployed(&self, app: &App) -> Result<Option<Stack>, Failure> {
+    pub async fn read_deployed(&self, app: &App) -> Result<Option<Stack>> {
         let deployment = match app.api.deployed_definition(&self.stack, 0).await {
             Err(failure) if failure.is_not_found() => return Ok(None),
             result => result?.0,
@@ -251,12 +251,12 @@ impl Project {
         self.sources.push(ComposeSource { name: name.to_owned(), text });
     }
 
-    pub fn profiles(&self) -> Result<BTreeSet<String>, Failure> {
+    pub fn profiles(&self) -> Result<BTreeSet<String>> {
         project::profiles(&self.input(Some(&self.name)), &self.options(&[])).map_err(Failure::File)
     }
 
     /// See [`canonical::model`].
-    pub fn model(&self, stack: Option<&Stack>, options: CanonicalOptions) -> Result<Value, Failure> {
+    pub fn model(&self, stack: Option<&Stack>, options: CanonicalOptions) -> Result<Value> {
         let input = self.has_files().then(|| self.input(Some(&self.name))).ok_or_else(no_file)?;
         canonical::model(&input, &self.options(&[]), stack, options).map_err(Failure::File)
     }
@@ -272,7 +272,7 @@ impl Project {
     }
 
     /// The names of the services that a command without arguments stops or removes; `None` = all that are deployed.
-    pub fn own_keys(&self) -> Result<Option<Vec<String>>, Failure> {
+    pub fn own_keys(&self) -> Result<Option<Vec<String>>> {
         if self.is_selected_by_name || self.sources.is_empty() {
             return Ok(None);
         }
@@ -298,7 +298,7 @@ impl Project {
     }
 
     /// Like [`Project::deployed`], but skips the services that only the files have.
-    pub async fn existing(&self, app: &App, keys: &[String]) -> Result<Vec<Service>, Failure> {
+    pub async fn existing(&self, app: &App, keys: &[String]) -> Result<Vec<Service>> {
         let mut found = self.deployed(app, &[]).await?;
         found.retain(|one| keys.is_empty() || keys.iter().any(|key| self.service_name(key) == name(one)));
         found.sort_by(|one, other| name(one).cmp(name(other)));
@@ -311,7 +311,7 @@ impl Project {
     }
 
     /// Returns these services from the cluster, or all if there are none.
-    pub async fn deployed(&self, app: &App, keys: &[String]) -> Result<Vec<Service>, Failure> {
+    pub async fn deployed(&self, app: &App, keys: &[String]) -> Result<Vec<Service>> {
         let mut found = app.api.services(&[(STACK_LABEL, &self.stack)]).await?;
         found.retain(|service| !is_run(service));
         let wanted: Vec<_> = keys.iter().map(|key| self.key(&self.service_name(key)).to_owned()).collect();
@@ -322,7 +322,7 @@ impl Project {
     }
 }
 
-fn check_known(keys: &[String], known: &[&str], problem: &str, next: &str) -> Result<(), Failure> {
+fn check_known(keys: &[String], known: &[&str], problem: &str, next: &str) -> Result<()> {
     let Some(key) = keys.iter().find(|key| !known.contains(&key.as_str())) else { return Ok(()) };
     let hint = suggest::closest(key, known.iter().copied())
         .map_or_else(|| format!("next: {next}"), |meant| format!("did you mean {meant}?"));

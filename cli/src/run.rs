@@ -26,7 +26,7 @@ use crate::{
         self,
         entry_point::{self, DockerComposeCall},
     },
-    failure::{EXIT_FAILED, EXIT_NOT_CONVERGED, EXIT_UNREACHABLE, EXIT_USAGE, Failure},
+    failure::{EXIT_FAILED, EXIT_NOT_CONVERGED, EXIT_UNREACHABLE, EXIT_USAGE, Failure, Result},
     formation,
     masters::{FailoverClient, NoticeCallback},
     stop_timeout,
@@ -223,7 +223,7 @@ fn explain(error: &clap::Error, arguments: &[OsString], terminal: &Terminal) -> 
     finish(terminal.print(&text).map_err(Failure::from), terminal)
 }
 
-fn finish(result: Result<(), Failure>, terminal: &Terminal) -> u8 {
+fn finish(result: Result<()>, terminal: &Terminal) -> u8 {
     match result.map_err(target::explain_denied_socket) {
         Ok(()) => 0,
         Err(failure) => {
@@ -244,7 +244,7 @@ fn connect(
     environment: BTreeMap<String, String>,
     conventions: ComposeConventions,
     terminal: &Rc<Terminal>,
-) -> Result<App, Failure> {
+) -> Result<App> {
     if matches!(command, Command::Compose(args) if matches!(args.command, Some(ComposeCommand::Build(_)))) {
         docker_compat::check_build_masters(&global.master).map_err(Failure::Usage)?;
     }

@@ -17,7 +17,7 @@ use skein_security::{TokenPurpose, TokenText};
 use self::contexts::ClusterContext;
 use crate::{
     connection::{ClientCredentials, is_socket},
-    failure::Failure,
+    failure::{Failure, Result},
     masters::{DEFAULT_PORT, parse_address},
 };
 
@@ -58,7 +58,7 @@ pub fn choose(
     masters: &[String],
     context: Option<&str>,
     environment: &BTreeMap<String, String>,
-) -> Result<ConnectionTarget, Failure> {
+) -> Result<ConnectionTarget> {
     let given: Vec<String> = masters.iter().filter(|text| !text.is_empty()).cloned().collect();
     let path = contexts::path(environment);
     let (addresses, known) = if given.is_empty() {
@@ -96,7 +96,7 @@ pub fn prefer_socket(current: ConnectionTarget, local: ConnectionTarget) -> Conn
 
 /// # Errors
 /// When one of the addresses is invalid.
-pub fn parse(addresses: &[String]) -> Result<Vec<String>, Failure> {
+pub fn parse(addresses: &[String]) -> Result<Vec<String>> {
     addresses.iter().map(|text| parse_address(text)).collect::<Result<_, _>>().map_err(Failure::Usage)
 }
 
@@ -129,10 +129,7 @@ fn of_this_machine(folder: &Path) -> String {
     usable.map_or_else(default_address, |path| format!("unix:{}", path.display()))
 }
 
-fn access(
-    known: &ClusterContext,
-    environment: &BTreeMap<String, String>,
-) -> Result<ClientCredentials, Failure> {
+fn access(known: &ClusterContext, environment: &BTreeMap<String, String>) -> Result<ClientCredentials> {
     let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty()).cloned();
     let pin = variable(PIN).or_else(|| known.pin.clone());
     let stored = known.token.clone().filter(|_| pin == known.pin);
@@ -152,7 +149,7 @@ fn access(
     ClientCredentials::encrypted(pin, token.as_ref()).map_err(Failure::Failed)
 }
 
-fn api_token(text: &str) -> Result<TokenText, Failure> {
+fn api_token(text: &str) -> Result<TokenText> {
     let token =
         text.parse::<TokenText>().map_err(|error| usage!("token from {TOKEN} or skein login: {error}"))?;
     if token.purpose == TokenPurpose::Api {

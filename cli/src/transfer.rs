@@ -34,7 +34,7 @@ pub use self::{
 use crate::{
     app::App,
     cache,
-    failure::Failure,
+    failure::Result,
     images::{self, docker, push},
 };
 
@@ -45,23 +45,23 @@ const CACHED_FROM_FILES: usize = 100;
 const CACHED_FROM_BYTES: u64 = 1 << 20;
 
 /// Sends the files and directories that services mount. The cluster asks only for the parts that it lacks.
-pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
+pub async fn files(app: &App, stack: &mut Stack) -> Result<()> {
     settle_files(app, stack, true).await
 }
 
 /// Like [`files`], for a start or a restart. Of the paths at a home, only that checkout sends snapshots for other nodes.
-pub async fn copied_files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
+pub async fn copied_files(app: &App, stack: &mut Stack) -> Result<()> {
     let mounts = if stack.paths.is_empty() { Vec::new() } else { deployed_mounts(app, stack).await? };
     Box::pin(home::select_snapshots(app, stack, &mounts)).await?;
     files(app, stack).await
 }
 
 /// Like [`files`], but sends nothing. Content that the cluster lacks has no reference yet, so its mounts get none.
-pub async fn preview_files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
+pub async fn preview_files(app: &App, stack: &mut Stack) -> Result<()> {
     settle_files(app, stack, false).await
 }
 
-async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), Failure> {
+async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<()> {
     if stack.paths.iter().all(|path| path.reference.is_some()) {
         return Ok(());
     }
@@ -127,7 +127,7 @@ async fn settle_path(
     node: Option<&str>,
     is_deployed: bool,
     sends: bool,
-) -> Result<String, Failure> {
+) -> Result<String> {
     let (writable, mut reads_all) = (writable(app, stack, path, node, is_deployed), false);
     loop {
         let packed = pack(app, path, writable.clone(), reads_all).await;
@@ -215,7 +215,7 @@ fn writable(
 }
 
 /// A read-only directory gets its mount points from this checkout, and a file cannot be mounted on a directory.
-fn check_mount_point(stack: &Stack, path: &ProjectPath) -> Result<(), Failure> {
+fn check_mount_point(stack: &Stack, path: &ProjectPath) -> Result<()> {
     let may_be_file = !path.local.exists() && path.local.extension().is_some();
     let mut read_only = stack.paths.iter().filter(|outer| may_be_file && !outer.holds_data);
     let Some(outer) = read_only.find(|outer| path.local.starts_with(&outer.local)) else { return Ok(()) };
@@ -226,7 +226,7 @@ fn check_mount_point(stack: &Stack, path: &ProjectPath) -> Result<(), Failure> {
     ))
 }
 
-async fn deployed_mounts(app: &App, stack: &Stack) -> Result<Vec<Mount>, Failure> {
+async fn deployed_mounts(app: &App, stack: &Stack) -> Result<Vec<Mount>> {
     Ok(mounts_of(&app.api.services(&[(STACK_LABEL, &stack.name)]).await?))
 }
 

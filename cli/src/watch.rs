@@ -21,7 +21,7 @@ use tonic_types::StatusExt as _;
 use crate::{
     api,
     connection::{Connection, OLD_CLUSTER},
-    failure::{FailedMasterAttempt, Failure},
+    failure::{FailedMasterAttempt, Failure, Result},
     masters::{FailoverClient, RequestRetry, RetrySafety},
 };
 
@@ -60,7 +60,7 @@ pub enum WatchUpdate<T> {
 }
 
 /// The stream owns a reconnection in progress, so that a reader that stops waiting does not restart it.
-pub struct ResumableWatch<'a, S: WatchSubject>(LocalBoxStream<'a, Result<WatchUpdate<S::Item>, Failure>>);
+pub struct ResumableWatch<'a, S: WatchSubject>(LocalBoxStream<'a, Result<WatchUpdate<S::Item>>>);
 
 impl<'a, S: WatchSubject + 'a> ResumableWatch<'a, S> {
     pub fn new(masters: &'a FailoverClient, subject: S) -> Self {
@@ -83,7 +83,7 @@ impl<S: WatchSubject> ResumableWatch<'_, S> {
     ///
     /// # Errors
     /// When the cluster rejects the watch, or no master is reachable within the timeout.
-    pub async fn next(&mut self) -> Result<WatchUpdate<S::Item>, Failure> {
+    pub async fn next(&mut self) -> Result<WatchUpdate<S::Item>> {
         self.0.next().await.unwrap_or_else(|| Err(failed!("the watch has ended")))
     }
 
@@ -92,7 +92,7 @@ impl<S: WatchSubject> ResumableWatch<'_, S> {
     ///
     /// # Errors
     /// As [`Self::next`].
-    pub async fn next_until(&mut self, deadline: Instant) -> Result<Option<WatchUpdate<S::Item>>, Failure> {
+    pub async fn next_until(&mut self, deadline: Instant) -> Result<Option<WatchUpdate<S::Item>>> {
         timeout_at(deadline, self.next()).await.ok().transpose()
     }
 }
@@ -110,7 +110,7 @@ struct WatchState<'a, S: WatchSubject> {
 }
 
 impl<S: WatchSubject> WatchState<'_, S> {
-    async fn next(&mut self) -> Result<WatchUpdate<S::Item>, Failure> {
+    async fn next(&mut self) -> Result<WatchUpdate<S::Item>> {
         loop {
             if let Some(news) = self.ready.pop_front() {
                 return Ok(news);
@@ -133,7 +133,7 @@ impl<S: WatchSubject> WatchState<'_, S> {
         }
     }
 
-    async fn open(&mut self) -> Result<(), Failure> {
+    async fn open(&mut self) -> Result<()> {
         let (address, channel) = match self.masters.connect().await {
             Ok(connected) => connected,
             Err(attempt) => return self.wait(attempt).await,
@@ -149,7 +149,7 @@ impl<S: WatchSubject> WatchState<'_, S> {
         }
     }
 
-    async fn broken(&mut self, status: &Status) -> Result<(), Failure> {
+    async fn broken(&mut self, status: &Status) -> Result<()> {
         self.stream = None;
         let reason =
             status.get_error_details().error_info().map(|info| info.reason.clone()).unwrap_or_default();
@@ -176,7 +176,7 @@ impl<S: WatchSubject> WatchState<'_, S> {
         }
     }
 
-    async fn wait(&mut self, attempt: FailedMasterAttempt) -> Result<(), Failure> {
+    async fn wait(&mut self, attempt: FailedMasterAttempt) -> Result<()> {
         let masters = self.masters;
         self.search
             .get_or_insert_with(|| RequestRetry::begin(masters, RetrySafety::Read))

@@ -3,16 +3,16 @@
 use skein_proto::v1;
 
 use super::{ApiClient, cluster};
-use crate::{failure::Failure, masters::RetrySafety};
+use crate::{failure::Result, masters::RetrySafety};
 
 impl ApiClient {
-    pub async fn entry_point(&self) -> Result<v1::GetEntryPointResponse, Failure> {
+    pub async fn entry_point(&self) -> Result<v1::GetEntryPointResponse> {
         let request = v1::GetEntryPointRequest { consistency: self.consistency };
         call!(self, RetrySafety::Read, cluster.get_entry_point(request))
     }
 
     /// Returns the provider's error, which is empty if the call succeeded.
-    pub async fn test_entry_point(&self, request: v1::TestEntryPointRequest) -> Result<String, Failure> {
+    pub async fn test_entry_point(&self, request: v1::TestEntryPointRequest) -> Result<String> {
         Ok(call!(self, RetrySafety::Resumable, cluster.test_entry_point(request))?.problem)
     }
 }

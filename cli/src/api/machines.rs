@@ -7,17 +7,17 @@ use skein_proto::v1::{self, join_service_client::JoinServiceClient};
 use tokio::time::timeout;
 
 use super::{ApiClient, nodes};
-use crate::{failure::Failure, masters::RetrySafety};
+use crate::{failure::Result, masters::RetrySafety};
 
 const CONDITIONS_WITHIN: Duration = Duration::from_secs(3);
 
 impl ApiClient {
-    pub async fn check_join(&self, token: String, name: String) -> Result<v1::CheckJoinResponse, Failure> {
+    pub async fn check_join(&self, token: String, name: String) -> Result<v1::CheckJoinResponse> {
         let join = JoinServiceClient::new;
         call!(self, RetrySafety::Read, join.check_join(v1::CheckJoinRequest { token, name }))
     }
 
-    pub async fn node_conditions(&self) -> Result<v1::ListNodeConditionsResponse, Failure> {
+    pub async fn node_conditions(&self) -> Result<v1::ListNodeConditionsResponse> {
         call!(self, RetrySafety::Read, nodes.list_node_conditions(v1::ListNodeConditionsRequest {}))
     }
 

@@ -4,7 +4,7 @@ use skein_common::cluster::NetworkMode;
 use skein_proto::v1::{self, Network};
 
 use super::{ApiClient, cluster, missing, networks, request_id};
-use crate::{failure::Failure, masters::RetrySafety};
+use crate::{failure::Result, masters::RetrySafety};
 
 wrappers! {
     fn networks() -> Vec<Network> =
@@ -24,24 +24,24 @@ impl ApiClient {
     pub async fn explain_connection(
         &self,
         request: v1::ExplainConnectionRequest,
-    ) -> Result<v1::ExplainConnectionResponse, Failure> {
+    ) -> Result<v1::ExplainConnectionResponse> {
         call!(self, RetrySafety::Read, networks.explain_connection(request))
     }
 
-    pub async fn network_mode(&self) -> Result<NetworkMode, Failure> {
+    pub async fn network_mode(&self) -> Result<NetworkMode> {
         let config = self.cluster_config().await?.effective.and_then(|config| config.networking);
         config.and_then(|config| config.mode().into()).ok_or_else(|| missing("network mode"))
     }
 
     /// Whether all traffic between instances on different nodes is encrypted.
-    pub async fn encrypts_networks(&self) -> Result<bool, Failure> {
+    pub async fn encrypts_networks(&self) -> Result<bool> {
         let config = self.cluster_config().await?.effective.and_then(|config| config.networking);
         Ok(config.is_some_and(|config| {
             config.mode() == v1::NetworkMode::Routed && config.encryption == Some(true)
         }))
     }
 
-    pub async fn set_network_mode(&self, mode: NetworkMode, validate_only: bool) -> Result<(), Failure> {
+    pub async fn set_network_mode(&self, mode: NetworkMode, validate_only: bool) -> Result<()> {
         let networking =
             v1::NetworkingConfig { mode: v1::NetworkMode::from(mode).into(), ..Default::default() };
         let request = write_request!(UpdateClusterConfigRequest {

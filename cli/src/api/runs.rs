@@ -3,16 +3,16 @@
 use skein_proto::v1::{self, stream_logs_request::Source};
 
 use super::{ApiClient, instances, request_id, services};
-use crate::{failure::Failure, masters::RetrySafety};
+use crate::{failure::Result, masters::RetrySafety};
 
 impl ApiClient {
-    pub async fn run_one_off(&self, request: v1::RunOneOffRequest) -> Result<v1::RunOneOffResponse, Failure> {
+    pub async fn run_one_off(&self, request: v1::RunOneOffRequest) -> Result<v1::RunOneOffResponse> {
         let request = v1::RunOneOffRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Write, services.run_one_off(request))
     }
 
     /// Returns the last lines of a service's log.
-    pub async fn log_tail(&self, service: &str, lines: u32) -> Result<Vec<String>, Failure> {
+    pub async fn log_tail(&self, service: &str, lines: u32) -> Result<Vec<String>> {
         let source = Some(Source::Service(service.to_owned()));
         let request = v1::StreamLogsRequest { source, tail: Some(lines), ..Default::default() };
         let mut stream = call!(self, RetrySafety::Read, instances.stream_logs(request))?;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use skein_proto::v1::{self, Secret};
 
 use super::{ApiClient, missing, secrets};
-use crate::{failure::Failure, masters::RetrySafety};
+use crate::{failure::Result, masters::RetrySafety};
 
 wrappers! {
     /// Returns all secrets, without their content.
@@ -28,7 +28,7 @@ impl ApiClient {
         labels: BTreeMap<String, String>,
         content: impl Into<Bytes>,
         defer_rollout: bool,
-    ) -> Result<(Secret, bool), Failure> {
+    ) -> Result<(Secret, bool)> {
         let labels = labels.into_iter().collect();
         let request = v1::SetSecretRequest {
             name: name.to_owned(),

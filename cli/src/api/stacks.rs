@@ -5,13 +5,10 @@ use std::time::Duration;
 use skein_proto::{convert::duration_to_wire, v1};
 
 use super::{ApiClient, missing, request_id, stacks};
-use crate::{failure::Failure, masters::RetrySafety};
+use crate::{failure::Result, masters::RetrySafety};
 
 impl ApiClient {
-    pub async fn deploy_stack(
-        &self,
-        request: v1::DeployStackRequest,
-    ) -> Result<v1::DeployStackResponse, Failure> {
+    pub async fn deploy_stack(&self, request: v1::DeployStackRequest) -> Result<v1::DeployStackResponse> {
         let request = v1::DeployStackRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Write, stacks.deploy_stack(request))
     }
@@ -20,52 +17,45 @@ impl ApiClient {
         &self,
         stack: &str,
         node: Option<&str>,
-    ) -> Result<v1::ExplainAvailabilityResponse, Failure> {
+    ) -> Result<v1::ExplainAvailabilityResponse> {
         let (stack, node) = (stack.to_owned(), node.unwrap_or_default().to_owned());
         let request = v1::ExplainAvailabilityRequest { stack, node, ..Default::default() };
         call!(self, RetrySafety::Read, stacks.explain_availability(request))
     }
 
-    pub async fn roll_back_stack(
-        &self,
-        request: v1::RollBackStackRequest,
-    ) -> Result<v1::Deployment, Failure> {
+    pub async fn roll_back_stack(&self, request: v1::RollBackStackRequest) -> Result<v1::Deployment> {
         let request = v1::RollBackStackRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Write, stacks.roll_back_stack(request), deployment)
     }
 
-    pub async fn create_containers(&self, stack: &str, service: &str) -> Result<(), Failure> {
+    pub async fn create_containers(&self, stack: &str, service: &str) -> Result<()> {
         let (stack, services) = (stack.to_owned(), vec![service.to_owned()]);
         let request =
             v1::CreateContainersRequest { stack, services, request_id: request_id(), validate_only: false };
         call!(self, RetrySafety::Write, stacks.create_containers(request)).map(drop)
     }
 
-    pub async fn stop_stack(&self, request: v1::StopStackRequest) -> Result<Vec<v1::Service>, Failure> {
+    pub async fn stop_stack(&self, request: v1::StopStackRequest) -> Result<Vec<v1::Service>> {
         let request = v1::StopStackRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Write, stacks.stop_stack(request)).map(|response| response.services)
     }
 
-    pub async fn start_stack(&self, request: v1::StartStackRequest) -> Result<Vec<v1::Service>, Failure> {
+    pub async fn start_stack(&self, request: v1::StartStackRequest) -> Result<Vec<v1::Service>> {
         let request = v1::StartStackRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Write, stacks.start_stack(request)).map(|response| response.services)
     }
 
-    pub async fn restart_stack(&self, request: v1::RestartStackRequest) -> Result<Vec<v1::Service>, Failure> {
+    pub async fn restart_stack(&self, request: v1::RestartStackRequest) -> Result<Vec<v1::Service>> {
         let request = v1::RestartStackRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Write, stacks.restart_stack(request)).map(|response| response.services)
     }
 
-    pub async fn remove_stack(&self, request: v1::RemoveStackRequest) -> Result<Vec<v1::Service>, Failure> {
+    pub async fn remove_stack(&self, request: v1::RemoveStackRequest) -> Result<Vec<v1::Service>> {
         let request = v1::RemoveStackRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Write, stacks.remove_stack(request)).map(|response| response.services)
     }
 
-    pub async fn stack_removal(
-        &self,
-        stack: &str,
-        wait: Duration,
-    ) -> Result<Option<v1::StackRemoval>, Failure> {
+    pub async fn stack_removal(&self, stack: &str, wait: Duration) -> Result<Option<v1::StackRemoval>> {
         let request =
             v1::GetStackProgressRequest { stack: stack.to_owned(), wait: Some(duration_to_wire(wait)) };
         Ok(call!(self, RetrySafety::Read, stacks.get_stack_progress(request))?.removal)
@@ -78,7 +68,7 @@ impl ApiClient {
         number: u64,
         wait: Duration,
         until_ready: bool,
-    ) -> Result<v1::Deployment, Failure> {
+    ) -> Result<v1::Deployment> {
         let (stack, wait) = (stack.to_owned(), Some(duration_to_wire(wait)));
         let request = v1::GetDeploymentRequest { stack, number, wait, until_ready, ..Default::default() };
         call!(self, RetrySafety::Read, stacks.get_deployment(request), deployment)
@@ -89,7 +79,7 @@ impl ApiClient {
         &self,
         stack: &str,
         number: u64,
-    ) -> Result<(v1::Deployment, Vec<v1::ServiceSpec>), Failure> {
+    ) -> Result<(v1::Deployment, Vec<v1::ServiceSpec>)> {
         let (stack, consistency) = (stack.to_owned(), self.consistency);
         let request = v1::GetDeploymentRequest {
             stack,
@@ -102,7 +92,7 @@ impl ApiClient {
         Ok((response.deployment.ok_or_else(|| missing("deployment"))?, response.added_services))
     }
 
-    pub async fn deployments(&self, stack: &str) -> Result<v1::ListDeploymentsResponse, Failure> {
+    pub async fn deployments(&self, stack: &str) -> Result<v1::ListDeploymentsResponse> {
         let request = v1::ListDeploymentsRequest { stack: stack.to_owned(), consistency: self.consistency };
         call!(self, RetrySafety::Read, stacks.list_deployments(request))
     }

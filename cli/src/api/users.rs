@@ -6,7 +6,7 @@
 use skein_proto::v1::{self, CreateTokenRequest, CreateTokenResponse, Token, User};
 
 use super::{ApiClient, access, missing};
-use crate::{failure::Failure, masters::RetrySafety};
+use crate::{failure::Result, masters::RetrySafety};
 
 wrappers! {
     /// Exchanges a single-use login token for an API token.
@@ -46,17 +46,17 @@ wrappers! {
 
 impl ApiClient {
     /// Creates or changes a user.
-    pub async fn set_user(&self, user: User) -> Result<User, Failure> {
+    pub async fn set_user(&self, user: User) -> Result<User> {
         let request = v1::SetUserRequest { read_all_stacks: !user.restricted, user: Some(user) };
         call!(self, RetrySafety::Write, access.set_user(request), user)
     }
 
-    pub async fn create_token(&self, request: CreateTokenRequest) -> Result<CreateTokenResponse, Failure> {
+    pub async fn create_token(&self, request: CreateTokenRequest) -> Result<CreateTokenResponse> {
         call!(self, RetrySafety::WhenNotDone, access.create_token(request))
     }
 
     /// Returns the time against which tokens expire.
-    pub async fn token_clock(&self) -> Result<Option<prost_types::Timestamp>, Failure> {
+    pub async fn token_clock(&self) -> Result<Option<prost_types::Timestamp>> {
         let request = v1::ListTokensRequest { page_size: 1, ..Default::default() };
         Ok(call!(self, RetrySafety::Read, access.list_tokens(request))?.cluster_time)
     }

@@ -1,6 +1,6 @@
 //! `skein completions`: prints a shell completion script for commands, options and names.
 
-use crate::{completion, failure::Failure, terminal::Terminal};
+use crate::{completion, failure::Result, terminal::Terminal};
 
 /// Generate a shell completion script
 ///
@@ -19,7 +19,7 @@ pub struct CompletionsArgs {
 
 /// # Errors
 /// When standard output cannot be written.
-pub fn run(terminal: &Terminal, mut skein: clap::Command, args: &CompletionsArgs) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, mut skein: clap::Command, args: &CompletionsArgs) -> Result<()> {
     let script = completion::script(args.shell).unwrap_or_else(|| {
         let mut script = Vec::new();
         clap_complete::generate(args.shell, &mut skein, "skein", &mut script);

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::failure::Failure;
+use crate::failure::Result;
 
 /// Write man pages for skein and all its commands to a directory
 #[derive(Debug, clap::Args)]
@@ -15,7 +15,7 @@ pub struct ManualArgs {
 
 /// # Errors
 /// When the directory is not writable.
-pub fn run(skein: clap::Command, args: &ManualArgs) -> Result<(), Failure> {
+pub fn run(skein: clap::Command, args: &ManualArgs) -> Result<()> {
     let failed = |error| failed!("cannot write manual pages to {}: {error}", args.folder.display());
     clap_mangen::generate_to(skein, &args.folder).map_err(failed)
 }

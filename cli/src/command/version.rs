@@ -3,7 +3,7 @@
 use serde_json::json;
 use skein_output::{OutputFormat, pretty, yaml};
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// Show the client and master versions
 #[derive(Debug, clap::Args)]
@@ -16,7 +16,7 @@ pub struct VersionArgs {
 
 /// # Errors
 /// When no master is reachable. The client version has already been printed in that case.
-pub async fn run(app: &App, args: &VersionArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &VersionArgs) -> Result<()> {
     let client = env!("CARGO_PKG_VERSION");
     let status = if args.client { None } else { Some(app.api.status().await) };
     let (master, failure) = match status {

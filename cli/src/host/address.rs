@@ -10,7 +10,7 @@ use std::{
 
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
 
-use crate::{failure::Failure, terminal::Terminal};
+use crate::{failure::Result, terminal::Terminal};
 
 /// The IPv4 addresses of the interfaces that are up. Instance ports are bound only to IPv4.
 pub fn interfaces() -> Vec<(String, Ipv4Addr)> {
@@ -49,7 +49,7 @@ pub fn usable() -> Vec<Ipv4Addr> {
 }
 
 /// Returns the only candidate, or prompts for one.
-pub fn choose(terminal: &Terminal) -> Result<String, Failure> {
+pub fn choose(terminal: &Terminal) -> Result<String> {
     let found = candidates();
     let list: String = (1..)
         .zip(&found)

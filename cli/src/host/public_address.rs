@@ -8,7 +8,11 @@ use skein_common::network::split_authority;
 use tonic::Code;
 
 use super::{address, settings_file::SettingsFile};
-use crate::{api::ApiClient, failure::Failure, masters::DEFAULT_PORT};
+use crate::{
+    api::ApiClient,
+    failure::{Failure, Result},
+    masters::DEFAULT_PORT,
+};
 
 /// Masters that join together change the same setting.
 const MAX_CONFLICTS: usize = 5;
@@ -56,7 +60,7 @@ pub fn stop_listening(master: &mut SettingsFile) {
 }
 
 /// Adds the address to `api.public_addresses`. Idempotent.
-pub async fn register(api: &ApiClient, public: &str) -> Result<(), Failure> {
+pub async fn register(api: &ApiClient, public: &str) -> Result<()> {
     let mut conflicts = 0;
     loop {
         let known = api.cluster_config().await?;

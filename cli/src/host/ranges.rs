@@ -9,7 +9,11 @@ use skein_output::check::{CheckResult, CheckStatus::Failed};
 use skein_proto::v1::CheckJoinResponse;
 
 use super::{address, used_addresses::UsedAddresses};
-use crate::{api::ApiClient, failure::Failure, terminal::Terminal};
+use crate::{
+    api::ApiClient,
+    failure::{Failure, Result},
+    terminal::Terminal,
+};
 
 const PRIVATE: [Ipv4Network; 3] = [
     Ipv4Network::cut(Ipv4Addr::new(10, 0, 0, 0), 8),
@@ -44,7 +48,7 @@ struct ChosenRange {
 }
 
 impl RangeArgs {
-    pub fn choose(&self) -> Result<ChosenRanges, Failure> {
+    pub fn choose(&self) -> Result<ChosenRanges> {
         self.choose_among(&used()).map_err(Failure::Usage)
     }
 
@@ -102,7 +106,7 @@ impl ChosenRanges {
     }
 
     /// Stores the ranges unless the cluster has nodes. Without a flag, the choice of an interrupted run is kept.
-    pub async fn apply(&self, api: &ApiClient, terminal: &Terminal) -> Result<(), Failure> {
+    pub async fn apply(&self, api: &ApiClient, terminal: &Terminal) -> Result<()> {
         let (known, has_nodes) = (api.cluster_config().await?, !api.nodes().await?.is_empty());
         let current = known.effective.and_then(|config| config.networking).unwrap_or_default();
         let change = |kind: &str, chosen: &ChosenRange, current: &str, is_unset: bool| {

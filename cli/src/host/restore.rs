@@ -9,7 +9,12 @@ use skein_output::{node::name, text};
 use skein_security::ClusterKey;
 
 use super::unit::{Installation, PackagedUnit, execute};
-use crate::{api::ApiClient, failure::Failure, masters::DEFAULT_PORT, terminal::Terminal};
+use crate::{
+    api::ApiClient,
+    failure::{Failure, Result},
+    masters::DEFAULT_PORT,
+    terminal::Terminal,
+};
 
 /// The options of `skein init` and `skein cluster create` for a rebuild.
 #[derive(Debug, Default, clap::Args)]
@@ -38,7 +43,7 @@ impl RestoreSource {
     }
 
     /// Rejects a machine of another cluster, on which a repeated setup would restore nothing.
-    pub fn check(&self, host: &Installation) -> Result<(), Failure> {
+    pub fn check(&self, host: &Installation) -> Result<()> {
         let key = self.cluster_key_file.as_deref().map(ClusterKey::load).transpose();
         match key.map_err(|error| Failure::Usage(error.to_string()))? {
             Some(key) if host.belongs_elsewhere(key.pin()) => Err(usage!(
@@ -49,7 +54,7 @@ impl RestoreSource {
     }
 
     /// Fills the data directory of a master whose settings have a name and an address.
-    pub fn restore(&self, terminal: &Terminal, master: &mut PackagedUnit) -> Result<(), Failure> {
+    pub fn restore(&self, terminal: &Terminal, master: &mut PackagedUnit) -> Result<()> {
         let Some((location, key)) = self.restore_from.as_ref().zip(self.cluster_key_file.as_ref()) else {
             return Ok(());
         };
@@ -73,7 +78,7 @@ impl RestoreSource {
     }
 
     /// Frees the names of the lost nodes. Their replicas then wait for a restore.
-    pub async fn remove_lost_nodes(terminal: &Terminal, api: &ApiClient) -> Result<(), Failure> {
+    pub async fn remove_lost_nodes(terminal: &Terminal, api: &ApiClient) -> Result<()> {
         let Some(saved_at) = text::instant(api.recovery().await?.backup_created_at.as_ref()) else {
             return Ok(());
         };

@@ -13,7 +13,7 @@ use std::{
 use skein_os::{durable_file::StagedFile, settings};
 use toml::{Table, Value};
 
-use crate::failure::Failure;
+use crate::failure::Result;
 
 pub struct SettingsFile {
     pub path: PathBuf,
@@ -24,7 +24,7 @@ pub struct SettingsFile {
 
 impl SettingsFile {
     /// A missing file counts as empty.
-    pub fn load(path: PathBuf) -> Result<Self, Failure> {
+    pub fn load(path: PathBuf) -> Result<Self> {
         let invalid = |cause: String| usage!("{}: {cause}", path.display());
         let text = match fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -87,7 +87,7 @@ impl SettingsFile {
     }
 
     /// Returns whether anything changed. A file with a token is made readable only by its owner and by `group`.
-    pub fn save(&mut self, group: u32) -> Result<bool, Failure> {
+    pub fn save(&mut self, group: u32) -> Result<bool> {
         if self.values == self.saved {
             return Ok(false);
         }

@@ -25,7 +25,11 @@ use super::{
     unit::{Installation, PACKAGED_ADDRESS, PACKAGED_NAME, PackagedUnit},
 };
 use crate::{
-    api::ApiClient, failure::Failure, masters::DEFAULT_PORT, progress::poll::Poller, terminal::Terminal,
+    api::ApiClient,
+    failure::{Failure, Result},
+    masters::DEFAULT_PORT,
+    progress::poll::Poller,
+    terminal::Terminal,
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -53,7 +57,7 @@ pub struct MachineArgs {
 
 impl MachineArgs {
     /// The name from the flag, the settings or the hostname.
-    pub fn name(&self, host: &Installation) -> Result<String, Failure> {
+    pub fn name(&self, host: &Installation) -> Result<String> {
         let hostname = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let master =
             host.master.settings.get("name").filter(|name| host.has_master() || *name != PACKAGED_NAME);
@@ -95,7 +99,7 @@ pub struct MachineSetup<'a> {
 
 impl MachineSetup<'_> {
     /// `results` are the caller's own checks.
-    pub async fn run(&self, host: &mut Installation, results: Vec<CheckResult>) -> Result<(), Failure> {
+    pub async fn run(&self, host: &mut Installation, results: Vec<CheckResult>) -> Result<()> {
         self.check_master(host)?;
         self.terminal.note(&format!("checking {} at {}", self.name, self.address));
         self.check_machine(host, results).await?;
@@ -128,7 +132,7 @@ impl MachineSetup<'_> {
         Ok(self.terminal.print_line(&format!("{} is ready as {roles} at {}", self.name, self.address))?)
     }
 
-    fn check_master(&self, host: &Installation) -> Result<(), Failure> {
+    fn check_master(&self, host: &Installation) -> Result<()> {
         if host.has_master() {
             let name = host.master.settings.get("name").unwrap_or_default();
             let address = master_address(host).unwrap_or_default();
@@ -150,7 +154,7 @@ impl MachineSetup<'_> {
         Ok(())
     }
 
-    async fn check_machine(&self, host: &Installation, mut results: Vec<CheckResult>) -> Result<(), Failure> {
+    async fn check_machine(&self, host: &Installation, mut results: Vec<CheckResult>) -> Result<()> {
         results.extend(self.ranges.iter().flat_map(ChosenRanges::checks));
         results.extend(checks::prerequisites(host, self.roles).await);
         if self.roles.master && !host.has_master() && host.master.property("MainPID") == "0" {
@@ -178,7 +182,7 @@ impl MachineSetup<'_> {
         Ok(())
     }
 
-    async fn start_master(&self, host: &mut Installation) -> Result<(), Failure> {
+    async fn start_master(&self, host: &mut Installation) -> Result<()> {
         if !host.has_master() {
             let data_dir = host.master.data_dir().display().to_string();
             let name = self.master_name(host).to_owned();
@@ -225,7 +229,7 @@ impl MachineSetup<'_> {
         settings.get("name").filter(|_| was_configured).unwrap_or(&self.name)
     }
 
-    async fn start_agent(&self, host: &mut Installation) -> Result<(), Failure> {
+    async fn start_agent(&self, host: &mut Installation) -> Result<()> {
         host.agent.settings.set("name", self.name.as_str());
         host.agent.settings.set("advertise-address", self.address.as_str());
         if self.needs_token(host).await {
@@ -265,7 +269,7 @@ impl MachineSetup<'_> {
     }
 
     /// Retries after a lost response, unlike other commands: a surplus token is never shown and expires in minutes.
-    async fn own_token(&self, host: &Installation, request: CreateTokenRequest) -> Result<String, Failure> {
+    async fn own_token(&self, host: &Installation, request: CreateTokenRequest) -> Result<String> {
         let poller = Poller::start(POLL_EVERY, self.timeout);
         loop {
             match join_token(&host.master_api(self.timeout), request.clone()).await {
@@ -277,19 +281,14 @@ impl MachineSetup<'_> {
         }
     }
 
-    fn start(&self, unit: &mut PackagedUnit) -> Result<(), Failure> {
+    fn start(&self, unit: &mut PackagedUnit) -> Result<()> {
         if !unit.is_active() {
             self.terminal.note(&format!("starting {} with {}", unit.name, unit.settings.path.display()));
         }
         unit.start()
     }
 
-    async fn wait(
-        &self,
-        unit: &PackagedUnit,
-        pending: &str,
-        is_ready: impl AsyncFn() -> bool,
-    ) -> Result<(), Failure> {
+    async fn wait(&self, unit: &PackagedUnit, pending: &str, is_ready: impl AsyncFn() -> bool) -> Result<()> {
         let (poller, mut explained) = (Poller::start(POLL_EVERY, self.timeout), false);
         while !is_ready().await {
             if !unit.is_active() {
@@ -311,7 +310,7 @@ impl MachineSetup<'_> {
 }
 
 /// Creates a token and returns `TOKEN@HOST:PORT,...`.
-pub async fn join_token(api: &ApiClient, request: CreateTokenRequest) -> Result<String, Failure> {
+pub async fn join_token(api: &ApiClient, request: CreateTokenRequest) -> Result<String> {
     let created = api.create_token(request).await?;
     Ok(format!("{}@{}", created.token, created.api_addresses.join(",")))
 }

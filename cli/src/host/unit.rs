@@ -14,7 +14,12 @@ use skein_os::systemd;
 use skein_security::{ClusterKey, cluster_key::LockedKey};
 
 use super::settings_file::SettingsFile;
-use crate::{api::ApiClient, connection::ClientCredentials, failure::Failure, masters::FailoverClient};
+use crate::{
+    api::ApiClient,
+    connection::ClientCredentials,
+    failure::{Failure, Result},
+    masters::FailoverClient,
+};
 
 const SETTINGS: &str = "/etc/skein";
 /// The placeholders in the package's configuration files.
@@ -24,7 +29,7 @@ pub const PACKAGED_ADDRESS: &str = "127.0.0.1";
 const KEPT: &str = "left-";
 
 /// Runs a command without a shell, and returns its output.
-pub fn execute(program: &str, arguments: &[&str]) -> Result<String, Failure> {
+pub fn execute(program: &str, arguments: &[&str]) -> Result<String> {
     let failed = |cause: &str| failed!("{program} {}: {}", arguments.join(" "), cause.trim());
     let output = Command::new(program).args(arguments).env("LC_ALL", "C").stdin(Stdio::null()).output();
     let output = output.map_err(|error| failed(&error.to_string()))?;
@@ -50,12 +55,12 @@ impl Installation {
         Path::new("/run/systemd/system").exists() && Path::new(SETTINGS).exists()
     }
 
-    pub fn read() -> Result<Self, Failure> {
+    pub fn read() -> Result<Self> {
         Ok(Self { master: PackagedUnit::load("master")?, agent: PackagedUnit::load("agent")?, _lock: None })
     }
 
     /// Describes, for the checks, an agent that is started without the package and with these variables.
-    pub fn unpackaged(environment: &BTreeMap<String, String>) -> Result<Self, Failure> {
+    pub fn unpackaged(environment: &BTreeMap<String, String>) -> Result<Self> {
         let file = environment.get("SKEIN_AGENT_CONFIG").map(PathBuf::from).unwrap_or_default();
         let mut agent = PackagedUnit::with_file("agent", file)?;
         for (variable, value) in environment {
@@ -67,7 +72,7 @@ impl Installation {
     }
 
     /// Opens the installation for a command that changes it.
-    pub fn lock() -> Result<Self, Failure> {
+    pub fn lock() -> Result<Self> {
         let usage = |text: &str| Failure::Usage(text.to_owned());
         if !Self::exists() {
             return Err(usage(
@@ -143,11 +148,11 @@ pub struct PackagedUnit {
 }
 
 impl PackagedUnit {
-    fn load(role: &'static str) -> Result<Self, Failure> {
+    fn load(role: &'static str) -> Result<Self> {
         Self::with_file(role, format!("{SETTINGS}/{role}.toml").into())
     }
 
-    fn with_file(role: &'static str, file: PathBuf) -> Result<Self, Failure> {
+    fn with_file(role: &'static str, file: PathBuf) -> Result<Self> {
         let settings = SettingsFile::load(file)?;
         Ok(Self { role, name: format!("skein-{role}"), settings })
     }
@@ -178,21 +183,21 @@ impl PackagedUnit {
     }
 
     /// Returns whether the settings changed.
-    pub fn save(&mut self) -> Result<bool, Failure> {
+    pub fn save(&mut self) -> Result<bool> {
         let user = self.property("User");
         let group = if user.is_empty() { 0 } else { execute("id", &["-g", &user])?.parse().unwrap_or(0) };
         self.settings.save(group)
     }
 
     /// Saves the settings and enables the unit. A running daemon is restarted only if they changed.
-    pub fn start(&mut self) -> Result<(), Failure> {
+    pub fn start(&mut self) -> Result<()> {
         let verb = if self.save()? { "restart" } else { "start" };
         execute("systemctl", &["enable", &self.name])?;
         sync_unit_links();
         execute("systemctl", &[verb, &self.name]).map(drop).map_err(|_| self.failure("did not start"))
     }
 
-    pub fn stop(&self) -> Result<(), Failure> {
+    pub fn stop(&self) -> Result<()> {
         execute("systemctl", &["disable", "--now", &self.name]).map(|_| sync_unit_links())
     }
 
@@ -218,7 +223,7 @@ impl PackagedUnit {
 
     /// Empties the data directory, which may be a mount point. With `keep`, moves the data into a subdirectory instead,
     /// and returns it.
-    pub fn clear_data(&self, keep: bool) -> Result<Option<PathBuf>, Failure> {
+    pub fn clear_data(&self, keep: bool) -> Result<Option<PathBuf>> {
         let directory = self.data_dir();
         let kept = keep.then(|| directory.join(format!("{KEPT}{}", skein_os::clock::now().unix_ms())));
         // The unit can write nowhere else, so backups are often here.

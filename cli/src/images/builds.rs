@@ -14,7 +14,10 @@ use super::{
     docker, platform, push,
     service_contexts::{check_builder, with_bases},
 };
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 const CONCURRENT_BUILDS: usize = 4;
 
@@ -36,7 +39,7 @@ pub async fn build(
     stack: &mut Stack,
     is_due: impl Fn(&StackService) -> bool,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let (mut jobs, mut nodes) = (Vec::<BuildJob<'_>>::new(), Vec::new());
     for (position, service) in stack.services.iter().enumerate().filter(|(_, service)| is_due(service)) {
         let StackService { build: Some(build), spec, .. } = service else { continue };
@@ -93,7 +96,7 @@ fn limit(app: &App) -> usize {
 }
 
 /// Returns the reference of each image that was pushed.
-async fn run(app: &App, stack: &Stack, jobs: &[BuildJob<'_>]) -> Result<Vec<Option<String>>, Failure> {
+async fn run(app: &App, stack: &Stack, jobs: &[BuildJob<'_>]) -> Result<Vec<Option<String>>> {
     let (limit, push_turn) = (limit(app), &Mutex::new(()));
     let uses_buildkit = jobs.len() > 1 && docker::uses_buildkit().await;
     let is_independent =

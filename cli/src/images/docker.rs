@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::dockerfile;
-use crate::{app::App, failure::Failure, terminal::Terminal};
+use crate::{app::App, failure::Result, terminal::Terminal};
 
 /// `/tmp` is often in memory, and an image can be larger than that.
 const LARGE_FILES: &str = "/var/tmp";
@@ -77,7 +77,7 @@ pub(super) async fn build(
     platform: &str,
     secrets: &BuildSecrets,
     label: Option<&str>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let built = async {
         let mut command = Command::new("docker");
         command
@@ -203,7 +203,7 @@ pub(super) async fn open(
     image: &str,
     local: Option<ImageProvenance>,
     platforms: &BTreeSet<String>,
-) -> Result<SavedImage, Failure> {
+) -> Result<SavedImage> {
     app.terminal.note(&format!("{image}: reading the local image"));
     if let Some((local, file)) = local.zip(large_file(app).ok())
         && let Ok(Ok(found)) = task::spawn_blocking(move || SavedImage::in_engine(&local, file)).await
@@ -213,11 +213,7 @@ pub(super) async fn open(
     save(app, image, platforms).await
 }
 
-pub(super) async fn save(
-    app: &App,
-    image: &str,
-    platforms: &BTreeSet<String>,
-) -> Result<SavedImage, Failure> {
+pub(super) async fn save(app: &App, image: &str, platforms: &BTreeSet<String>) -> Result<SavedImage> {
     let saved = async {
         let file = Box::pin(export(app, image, platforms)).await?;
         task::spawn_blocking(|| SavedImage::open(file)).await?

@@ -23,7 +23,7 @@ use skein_output::{
 use skein_proto::v1::{Image, Instance, ResolveImageRequest, ResolveImageResponse, RunState, Service};
 
 use super::{docker, platform, push, spec_of};
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// Why the cluster has no registry digest for a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,11 +91,7 @@ impl Unresolved {
 ///
 /// # Errors
 /// When no master responds.
-pub async fn never_pulled(
-    app: &App,
-    service: &ServiceSpec,
-    known: &[Service],
-) -> Result<Option<Unresolved>, Failure> {
+pub async fn never_pulled(app: &App, service: &ServiceSpec, known: &[Service]) -> Result<Option<Unresolved>> {
     let image = &service.container.image;
     if service.container.pull != PullPolicy::Never || image.contains('@') {
         return Ok(None);
@@ -111,7 +107,7 @@ pub async fn never_pulled(
     Ok(has_moved.then_some(Unresolved::NeverPulled))
 }
 
-async fn look_up(app: &App, service: &ServiceSpec) -> Result<ResolveImageResponse, Failure> {
+async fn look_up(app: &App, service: &ServiceSpec) -> Result<ResolveImageResponse> {
     let request = ResolveImageRequest {
         image: service.container.image.clone(),
         stack: service.stack().to_owned(),
@@ -131,7 +127,7 @@ pub async fn always_pulled(
     stack: &Stack,
     deployed: &DeployedSpecs,
     resolve: ResolveWhen,
-) -> Result<BTreeSet<String>, Failure> {
+) -> Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for service in
         stack.services.iter().filter(|one| one.build.as_ref().is_some_and(|build| !build.is_unnamed))
@@ -180,7 +176,7 @@ fn predates(times: &[&str], pushed_at: Option<Timestamp>) -> bool {
 ///
 /// # Errors
 /// When the push fails.
-pub async fn follow_tags(app: &App, stack: &Stack, dry_run: bool) -> Result<(), Failure> {
+pub async fn follow_tags(app: &App, stack: &Stack, dry_run: bool) -> Result<()> {
     let mut seen = BTreeSet::new();
     for spec in stack.services.iter().filter(|one| one.build.is_some()).map(|one| &one.spec) {
         if pinned_name(spec).is_none()
@@ -238,7 +234,7 @@ pub async fn rolled_back(app: &App, stack: &Stack, known: &[Service]) -> Vec<Str
     keys
 }
 
-async fn follow_tag(app: &App, service: &ServiceSpec, dry_run: bool) -> Result<(), Failure> {
+async fn follow_tag(app: &App, service: &ServiceSpec, dry_run: bool) -> Result<()> {
     let (stack, name) = (service.stack(), with_tag(&service.container.image));
     let Some(local) = docker::inspect(&name).await else { return Ok(()) };
     let Some(current) = push::current(app, stack, &name).await else { return Ok(()) };
@@ -276,7 +272,7 @@ fn warn_of_unsent(app: &App, stack: &str, name: &str, why: &str) {
 
 /// Whether a service works with its node's image of this name, from which the local one may differ, and the IDs
 /// of the current containers.
-async fn current_use(app: &App, image: &str, known: &[Service]) -> Result<(bool, Vec<String>), Failure> {
+async fn current_use(app: &App, image: &str, known: &[Service]) -> Result<(bool, Vec<String>)> {
     let uses_image = |one: &&Service| spec_of(one).is_some_and(|spec| spec.container.image == image);
     let had_container = |one: &Instance| {
         one.image == image && one.observed.as_ref().is_some_and(|observed| !observed.container_id.is_empty())
@@ -315,7 +311,7 @@ pub async fn offer(
     service: &ServiceSpec,
     name: &str,
     cause: Unresolved,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>> {
     let stack = service.stack();
     let Some(local) = docker::inspect(name).await else { return Ok(None) };
     let decline = |why: &str| warn_of_unsent(app, stack, name, why);

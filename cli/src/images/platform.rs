@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use skein_common::placement::constraint::{Constraint, ConstraintSubject};
 use skein_proto::v1::Node;
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// Such as `linux/amd64`.
-pub(super) async fn of_nodes(app: &App) -> Result<BTreeSet<String>, Failure> {
+pub(super) async fn of_nodes(app: &App) -> Result<BTreeSet<String>> {
     Ok(of_eligible(&app.api.nodes().await?, &[]))
 }
 

@@ -17,7 +17,12 @@ use skein_proto::v1;
 use tokio::{task, time::sleep};
 
 use super::{docker, platform, upload_pace::UploadPace};
-use crate::{app::App, cache, failure::Failure, terminal::meter::ProgressMeter};
+use crate::{
+    app::App,
+    cache,
+    failure::{Failure, Result},
+    terminal::meter::ProgressMeter,
+};
 
 /// After a node has failed, the cluster chooses another one.
 const MAX_RETRIES: u32 = 8;
@@ -38,7 +43,7 @@ struct ImagePush<'a> {
 ///
 /// # Errors
 /// As [`push`].
-pub async fn push_if_changed(app: &App, stack: &str, name: &str) -> Result<String, Failure> {
+pub async fn push_if_changed(app: &App, stack: &str, name: &str) -> Result<String> {
     let local = docker::inspect(&with_tag(name)).await;
     let id = local.as_ref().and_then(|local| local.id.clone()).unwrap_or_default();
     match unchanged(app, stack, name, &id).await {
@@ -89,16 +94,11 @@ pub(super) async fn unchanged(app: &App, stack: &str, name: &str, id: &str) -> O
 
 /// # Errors
 /// When Docker does not have the image, or the cluster cannot store it.
-pub async fn push(app: &App, stack: &str, name: &str) -> Result<v1::Image, Failure> {
+pub async fn push(app: &App, stack: &str, name: &str) -> Result<v1::Image> {
     push_local(app, stack, name, docker::inspect(&with_tag(name)).await).await
 }
 
-async fn push_local(
-    app: &App,
-    stack: &str,
-    name: &str,
-    local: Option<ImageProvenance>,
-) -> Result<v1::Image, Failure> {
+async fn push_local(app: &App, stack: &str, name: &str, local: Option<ImageProvenance>) -> Result<v1::Image> {
     let platforms = platform::of_nodes(app).await?;
     let saved = Box::pin(docker::open(app, name, local, &platforms)).await?;
     let built_for = &saved.manifest.platform;
@@ -115,7 +115,7 @@ pub(super) async fn push_saved(
     stack: &str,
     name: &str,
     mut saved: SavedImage,
-) -> Result<v1::Image, Failure> {
+) -> Result<v1::Image> {
     let platforms = [saved.manifest.platform.clone()].into();
     let (image, sent) = loop {
         match Box::pin(send(app, stack, name, name, saved)).await? {
@@ -144,7 +144,7 @@ pub async fn send(
     name: &str,
     label: &str,
     saved: SavedImage,
-) -> Result<Option<(v1::Image, u64)>, Failure> {
+) -> Result<Option<(v1::Image, u64)>> {
     let manifest = Some((&saved.manifest).into());
     let request = v1::PushImageRequest { stack: stack.to_owned(), name: name.to_owned(), manifest };
     let (meter, pace) = (ProgressMeter::new(&app.terminal), UploadPace::new());
@@ -169,7 +169,7 @@ pub async fn send(
 }
 
 impl ImagePush<'_> {
-    async fn attempt(&mut self) -> Result<Option<v1::Image>, Failure> {
+    async fn attempt(&mut self) -> Result<Option<v1::Image>> {
         let mut copy = None;
         loop {
             let step = self.app.api.push_image(&self.request).await?;
@@ -207,7 +207,7 @@ impl ImagePush<'_> {
     }
 
     /// Returns early if the node is at another position than expected, so that the caller asks what is missing.
-    async fn upload(&mut self, node: &str, missing: &[(ImageBlob, u64)]) -> Result<(), Failure> {
+    async fn upload(&mut self, node: &str, missing: &[(ImageBlob, u64)]) -> Result<()> {
         let total = missing.iter().map(|(blob, offset)| blob.size - offset).sum();
         let (label, began, before) = (format!("sending {}", self.label), Instant::now(), self.sent);
         let mut chunks = missing.iter().flat_map(|(blob, start)| {

@@ -4,10 +4,13 @@ use skein_output::{OutputFormat, operation::unsuccessful, text::printable};
 use skein_proto::v1::{CloneStackRequest, Operation, OperationState};
 
 use super::moves;
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 /// Returns the operation once it has succeeded, or `None` if none has run. `what` is its name in messages.
-pub async fn run(app: &App, request: CloneStackRequest, what: &str) -> Result<Option<Operation>, Failure> {
+pub async fn run(app: &App, request: CloneStackRequest, what: &str) -> Result<Option<Operation>> {
     let (is_dry_run, keeps) = (request.validate_only, request.keep_failed);
     let response = Box::pin(app.api.clone_stack(request)).await?;
     let omitted = response.operation.iter().flat_map(|one| &one.not_tested);

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use super::convergence::{HintScope, line, unmet_goal};
 use crate::{
     app::App,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Result, UnmetGoal, UnmetGoalReason},
     progress::{ProgressPrinter, StartupWatch, WaitArgs, not_converged},
 };
 
@@ -35,7 +35,7 @@ pub fn service_change(service: &DeployedService, is_dry_run: bool) -> Option<Str
 ///
 /// # Errors
 /// When standard output cannot be written.
-pub fn print_file_changes(app: &App, deployment: &Deployment, is_dry_run: bool) -> Result<(), Failure> {
+pub fn print_file_changes(app: &App, deployment: &Deployment, is_dry_run: bool) -> Result<()> {
     let is_text = matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && !app.terminal.quiet;
     for file in deployment.files.iter().filter(|_| is_text || is_dry_run) {
         let (kind, would) =
@@ -55,7 +55,7 @@ pub fn print_file_changes(app: &App, deployment: &Deployment, is_dry_run: bool) 
 ///
 /// # Errors
 /// `NotConverged` unless it succeeds in time.
-pub async fn wait(app: &App, started: &Deployment, args: &WaitArgs) -> Result<(), Failure> {
+pub async fn wait(app: &App, started: &Deployment, args: &WaitArgs) -> Result<()> {
     let (stack, number) = (&started.stack, started.number);
     if args.detach {
         return Ok(());
@@ -92,7 +92,7 @@ async fn follow(
     number: u64,
     deadline: Instant,
     until_ready: bool,
-) -> Result<(Deployment, bool), Failure> {
+) -> Result<(Deployment, bool)> {
     let (mut printer, mut startup) = (ProgressPrinter::new(app), StartupWatch::default());
     loop {
         let wait = REFRESH.min(deadline.saturating_duration_since(Instant::now()));
@@ -122,7 +122,7 @@ async fn follow(
     }
 }
 
-async fn follow_rollback(app: &App, failed: &Deployment, deadline: Instant) -> Result<UnmetGoal, Failure> {
+async fn follow_rollback(app: &App, failed: &Deployment, deadline: Instant) -> Result<UnmetGoal> {
     let stack = &failed.stack;
     let started = app.api.deployment(stack, failed.rolled_back_by, Duration::ZERO, false).await?;
     app.terminal.print_stderr(&format!(

@@ -9,7 +9,7 @@ use skein_proto::v1::GetEntryPointResponse;
 use super::poll::Poller;
 use crate::{
     app::App,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -26,7 +26,7 @@ fn is_last(status: &GetEntryPointResponse, node: &str) -> bool {
 }
 
 /// The last entry node cannot be withdrawn, so the site would keep leading to it after its removal.
-pub async fn require_other_entry_node(app: &App, node: &str) -> Result<(), Failure> {
+pub async fn require_other_entry_node(app: &App, node: &str) -> Result<()> {
     if entry_point(app, node).await.is_some_and(|status| is_last(&status, node)) {
         return Err(failed!(
             "{node} is the only ready node that the entry point can lead to\n\
@@ -36,7 +36,7 @@ pub async fn require_other_entry_node(app: &App, node: &str) -> Result<(), Failu
     Ok(())
 }
 
-pub async fn wait(app: &App, node: &str, limit: Duration) -> Result<(), Failure> {
+pub async fn wait(app: &App, node: &str, limit: Duration) -> Result<()> {
     let mut status = entry_point(app, node).await;
     if status.take_if(|status| is_last(status, node)).is_some() {
         app.terminal.print_stderr(&format!(

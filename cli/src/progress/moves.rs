@@ -8,7 +8,11 @@ use skein_output::{
 };
 use skein_proto::v1::{Operation, OperationState, OperationStep, OperationStepKind};
 
-use crate::{app::App, failure::Failure, terminal::meter::ProgressMeter};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+    terminal::meter::ProgressMeter,
+};
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -50,12 +54,12 @@ impl<'a> StepReporter<'a> {
 }
 
 /// Like [`wait`], and fails unless every step of a move or a drain has succeeded.
-pub async fn follow(app: &App, operation: Operation) -> Result<(), Failure> {
+pub async fn follow(app: &App, operation: Operation) -> Result<()> {
     unsuccessful(&wait(app, operation, "the move").await?).next().map_or(Ok(()), |step| Err(failure_of(step)))
 }
 
 /// Reports each change of a step, and returns the finished operation. Copying can take hours, so there is no time limit.
-pub async fn wait(app: &App, mut operation: Operation, what: &str) -> Result<Operation, Failure> {
+pub async fn wait(app: &App, mut operation: Operation, what: &str) -> Result<Operation> {
     let id = operation.id.clone();
     app.on_interrupt(format!(
         "{what} continues in the background; to stop it, run skein operation cancel {id}"

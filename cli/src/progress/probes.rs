@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_proto::v1::{ListNodeConditionsResponse, Liveness};
 
 use super::poll::Poller;
-use crate::{api::ApiClient, failure::Failure};
+use crate::{api::ApiClient, failure::Result};
 
 /// Enough for the nodes of a small new cluster to probe each other.
 const PROBES_WITHIN: Duration = Duration::from_secs(20);
@@ -14,7 +14,7 @@ const START_WITHIN: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// Returns once every node has a result for every other, or the time is up.
-pub async fn conditions(api: &ApiClient) -> Result<ListNodeConditionsResponse, Failure> {
+pub async fn conditions(api: &ApiClient) -> Result<ListNodeConditionsResponse> {
     let up = api.nodes().await?.iter().filter(|node| node.liveness() == Liveness::Ready).count();
     let poller = Poller::start(POLL_EVERY, PROBES_WITHIN);
     loop {

@@ -13,7 +13,7 @@ use skein_proto::v1::{Instance, RunState};
 use super::{ProgressPrinter, found, not_converged, poll::Poller};
 use crate::{
     app::App,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Result, UnmetGoal, UnmetGoalReason},
     images::spec_of,
 };
 
@@ -22,7 +22,7 @@ const POLL_EVERY: Duration = Duration::from_millis(300);
 const RECOVERS_WITHIN: Duration = Duration::from_mins(1);
 
 /// `moved` are the instances that the nodes had before the drain.
-pub async fn wait(app: &App, mut moved: Vec<Instance>, limit: Duration) -> Result<(), Failure> {
+pub async fn wait(app: &App, mut moved: Vec<Instance>, limit: Duration) -> Result<()> {
     // The instances of global services have slot 0, and no replacements.
     moved.retain(|one| one.slot > 0 && is_ready(one));
     let poller = Poller::start(POLL_EVERY, limit);
@@ -56,7 +56,7 @@ pub async fn wait(app: &App, mut moved: Vec<Instance>, limit: Duration) -> Resul
     Ok(())
 }
 
-async fn is_job(app: &App, service: &str) -> Result<bool, Failure> {
+async fn is_job(app: &App, service: &str) -> Result<bool> {
     let service = found(app.api.service(service).await)?;
     Ok(service.as_ref().and_then(spec_of).is_some_and(|spec| spec.mode.is_job()))
 }

@@ -16,7 +16,12 @@ use skein_compose::diagnostic::suggest;
 use skein_os::durable_file::StagedFile;
 use skein_output::{TableRow, columns};
 
-use crate::{failure::Failure, files, masters::parse_address, ssh_tunnel};
+use crate::{
+    failure::{Failure, Result},
+    files,
+    masters::parse_address,
+    ssh_tunnel,
+};
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -63,7 +68,7 @@ pub fn path(environment: &BTreeMap<String, String>) -> PathBuf {
 ///
 /// # Errors
 /// When the file cannot be read or is invalid.
-pub fn load(path: &Path) -> Result<ContextsFile, Failure> {
+pub fn load(path: &Path) -> Result<ContextsFile> {
     let text = match files::read_text(path, files::MAX_TEXT_BYTES) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ContextsFile::default()),
@@ -77,7 +82,7 @@ impl ContextsFile {
     ///
     /// # Errors
     /// When the context is not in the file.
-    pub fn get(&self, name: Option<&str>) -> Result<Option<&ClusterContext>, Failure> {
+    pub fn get(&self, name: Option<&str>) -> Result<Option<&ClusterContext>> {
         let Some(name) = name.or(self.current.as_deref()) else { return Ok(None) };
         self.contexts.get(name).map(Some).ok_or_else(|| self.unknown(name))
     }
@@ -91,7 +96,7 @@ impl ContextsFile {
 
     /// # Errors
     /// When there is no such context.
-    pub fn make_current(&mut self, name: &str) -> Result<(), Failure> {
+    pub fn make_current(&mut self, name: &str) -> Result<()> {
         self.get(Some(name))?;
         self.current = Some(name.to_owned());
         Ok(())
@@ -107,7 +112,7 @@ impl ContextsFile {
 
     /// # Errors
     /// When there is no such context.
-    pub fn remove(&mut self, name: &str) -> Result<(), Failure> {
+    pub fn remove(&mut self, name: &str) -> Result<()> {
         self.contexts.remove(name).ok_or_else(|| self.unknown(name))?;
         self.current.take_if(|current| current == name);
         Ok(())
@@ -173,7 +178,7 @@ impl ContextsFile {
     ///
     /// # Errors
     /// When there is no such context.
-    pub fn log_out(&mut self, name: Option<&str>) -> Result<(String, bool), Failure> {
+    pub fn log_out(&mut self, name: Option<&str>) -> Result<(String, bool)> {
         let none = || usage!("no current context is set\nnext: skein context ls");
         let name = name.map(str::to_owned).or_else(|| self.current.clone()).ok_or_else(none)?;
         match self.contexts.get_mut(&name) {
@@ -214,7 +219,7 @@ impl ContextsFile {
 ///
 /// # Errors
 /// When it cannot be written.
-pub fn save(path: &Path, contexts: &ContextsFile) -> Result<(), Failure> {
+pub fn save(path: &Path, contexts: &ContextsFile) -> Result<()> {
     let wrong = |error: &dyn std::fmt::Display| failed!("{}: {error}", path.display());
     let text = toml::to_string(contexts).map_err(|error| wrong(&error))?;
     if let Some(folder) = path.parent() {

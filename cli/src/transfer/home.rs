@@ -25,7 +25,11 @@ use skein_proto::v1::{self, LocalFile, LocateProjectRequest, Service};
 
 pub use self::notices::{remote_writes_notice, tie_notice, warn_of_snapshots};
 use super::{local_node, renamed_directory};
-use crate::{app::App, failure::Failure, images::spec_of};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+    images::spec_of,
+};
 
 /// The flags of a deployment that concern its home.
 #[derive(Debug, Clone, Copy, Default)]
@@ -54,7 +58,7 @@ pub async fn settle_home(
     stack: &mut Stack,
     known: &[Service],
     options: HomeOptions,
-) -> Result<SettledHome, Failure> {
+) -> Result<SettledHome> {
     if !stack.is_project {
         return Ok(SettledHome::default());
     }
@@ -91,19 +95,14 @@ pub async fn settle_home(
 }
 
 /// Whether a new writable path of this service would be mounted in place.
-pub async fn writes_in_place(
-    app: &App,
-    stack: &Stack,
-    known: &[Service],
-    service: &str,
-) -> Result<bool, Failure> {
+pub async fn writes_in_place(app: &App, stack: &Stack, known: &[Service], service: &str) -> Result<bool> {
     let SettledHome { facts: HomeFacts { cluster, .. }, here, .. } =
         SettledHome::find(app, stack, known, false).await?;
     Ok(here.is_some() && cluster.may_add_paths && cluster.services_elsewhere.iter().all(|one| one != service))
 }
 
 /// The volumes that `down --volumes` names for the paths at home. The paths stay, but may vanish from then on.
-pub async fn released_paths(app: &App, stack: &Stack) -> Result<Vec<String>, Failure> {
+pub async fn released_paths(app: &App, stack: &Stack) -> Result<Vec<String>> {
     let (cluster, mut released) = (locate(app, stack, false).await?, Vec::new());
     for path in stack.paths.iter().filter(|path| path.holds_data) {
         match cluster.paths.get(&path.name) {
@@ -119,11 +118,7 @@ pub async fn released_paths(app: &App, stack: &Stack) -> Result<Vec<String>, Fai
 }
 
 /// Removes the paths that are deployed at a home from the stack, except those that travel from this checkout.
-pub(super) async fn select_snapshots(
-    app: &App,
-    stack: &mut Stack,
-    deployed: &[Mount],
-) -> Result<(), Failure> {
+pub(super) async fn select_snapshots(app: &App, stack: &mut Stack, deployed: &[Mount]) -> Result<()> {
     let homes = || deployed.iter().filter_map(|mount| Some((&mount.source, mount.options.home.as_deref()?)));
     let is_here = homes().next().is_some() && {
         let cluster = locate(app, stack, false).await?;
@@ -173,7 +168,7 @@ fn is_in_scratch_space(directory: &Path) -> bool {
     directory.ancestors().any(|one| one.metadata().is_ok_and(|found| found.mode() & SCRATCH == SCRATCH))
 }
 
-async fn locate(app: &App, stack: &Stack, temporary: bool) -> Result<ProjectLocation, Failure> {
+async fn locate(app: &App, stack: &Stack, temporary: bool) -> Result<ProjectLocation> {
     let nearest = |path: &Path| {
         let physical = PhysicalPath::of(path).path;
         let mut above = physical.to_str().into_iter().flat_map(|path| Path::new(path).ancestors());
@@ -213,7 +208,7 @@ fn path_location(wire: v1::PathLocation) -> PathLocation {
 }
 
 /// A path that does not travel, with the state of its tracked files.
-pub(super) fn staying(home: HomePath) -> Result<HomePath, Failure> {
+pub(super) fn staying(home: HomePath) -> Result<HomePath> {
     Ok(HomePath {
         travels: false,
         tracked: digest(home.project.directory.as_ref(), home.path.as_ref())?,
@@ -221,7 +216,7 @@ pub(super) fn staying(home: HomePath) -> Result<HomePath, Failure> {
     })
 }
 
-fn digest(project: &Path, path: &Path) -> Result<String, Failure> {
+fn digest(project: &Path, path: &Path) -> Result<String> {
     tracked_digest(project, path).map_err(|error| failed!("cannot run git for {}: {error}", path.display()))
 }
 
@@ -230,7 +225,7 @@ fn is_missing(path: &Path) -> bool {
 }
 
 impl SettledHome {
-    async fn find(app: &App, stack: &Stack, known: &[Service], moves: bool) -> Result<Self, Failure> {
+    async fn find(app: &App, stack: &Stack, known: &[Service], moves: bool) -> Result<Self> {
         let deployed: Vec<_> =
             known.iter().filter(|one| !is_run(one) && !one.deleting).filter_map(spec_of).collect();
         // An export can be anywhere.
@@ -299,7 +294,7 @@ impl SettledHome {
         }
     }
 
-    fn apply(&self, stack: &mut Stack) -> Result<(), Failure> {
+    fn apply(&self, stack: &mut Stack) -> Result<()> {
         let Some(project) = self.here.clone().or_else(|| self.facts.cluster.home.clone()) else {
             return Ok(());
         };
@@ -325,7 +320,7 @@ impl SettledHome {
     }
 
     /// Fails if this checkout has other source files than the containers would get.
-    fn keep(&self, stack: &mut Stack, path: &ProjectPath) -> Result<(), Failure> {
+    fn keep(&self, stack: &mut Stack, path: &ProjectPath) -> Result<()> {
         let (location, Some(known)) = (self.facts.location(path), self.facts.known(path)) else {
             return Ok(());
         };
@@ -378,7 +373,7 @@ impl SettledHome {
 
     /// The services that need new containers to see the home's paths: single replicas that have failed over, and those
     /// whose path has vanished.
-    pub async fn returning(&self, app: &App, stack: &Stack) -> Result<BTreeSet<String>, Failure> {
+    pub async fn returning(&self, app: &App, stack: &Stack) -> Result<BTreeSet<String>> {
         let (mut found, Some(home)) = (BTreeSet::new(), &self.here) else { return Ok(BTreeSet::new()) };
         let specs = stack.services.iter().map(|one| &one.spec);
         for spec in specs.filter(|spec| self.deployed.iter().any(|one| one.name == spec.name)) {

@@ -13,7 +13,7 @@ use super::{
     local_node,
     stale_copies::{may_be_data, physical},
 };
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// A mount that starts empty or with this computer's files.
 struct NewMount<'a> {
@@ -28,7 +28,7 @@ pub(super) async fn left_behind(
     stack: &Stack,
     deployed: &[ServiceSpec],
     new: &[&ProjectPath],
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>> {
     let mounts = new_mounts(stack, deployed, new);
     if mounts.is_empty() {
         return Ok(Vec::new());
@@ -126,11 +126,7 @@ impl NewMount<'_> {
 }
 
 /// Returns a warning for each path with data that a project's first deployment from a node does not send.
-pub(super) async fn unsent_paths(
-    app: &App,
-    stack: &Stack,
-    deployed: &[ServiceSpec],
-) -> Result<Vec<String>, Failure> {
+pub(super) async fn unsent_paths(app: &App, stack: &Stack, deployed: &[ServiceSpec]) -> Result<Vec<String>> {
     let has_data = |path: &&ProjectPath| {
         path.holds_data
             && path.local.read_dir().map_or_else(|_| path.local.is_file(), |mut all| all.next().is_some())

@@ -14,7 +14,11 @@ use skein_project_files::{PathRole, role_of_path};
 use skein_proto::v1::{FoundStorage, Service};
 
 use super::{local_node, originals, renamed_directory, stale_copies, writer};
-use crate::{app::App, failure::Failure, images::spec_of};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+    images::spec_of,
+};
 
 /// `known` has the stack's deployed services. `prunes` and `accepts_change` are the flags of the deployment.
 pub async fn check_paths(
@@ -23,7 +27,7 @@ pub async fn check_paths(
     known: &[Service],
     prunes: bool,
     accepts_change: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let deployed: Vec<_> =
         known.iter().filter(|one| !is_run(one) && !one.deleting).filter_map(spec_of).collect();
     let mounts = || deployed.iter().flat_map(|spec| &spec.container.mounts);
@@ -90,7 +94,7 @@ pub async fn check_paths(
     report(app, &warnings, &problems, accepts_change)
 }
 
-fn report(app: &App, warnings: &[String], problems: &[String], accepts_change: bool) -> Result<(), Failure> {
+fn report(app: &App, warnings: &[String], problems: &[String], accepts_change: bool) -> Result<()> {
     if !(problems.is_empty() || accepts_change) {
         let lines: Vec<_> = problems.iter().map(|problem| printable(problem)).collect();
         return Err(failed!(
@@ -131,7 +135,7 @@ fn is_setting(path: &ProjectPath, outer: &str) -> bool {
 }
 
 /// The cluster keeps the files of a project for some time after `down`.
-async fn was_sent(app: &App, stack: &Stack, path: &ProjectPath) -> Result<bool, Failure> {
+async fn was_sent(app: &App, stack: &Stack, path: &ProjectPath) -> Result<bool> {
     let name = with_tag(&path.image_name());
     Ok(app.api.images(Some(&stack.name)).await?.iter().any(|image| image.name == name))
 }
@@ -202,11 +206,7 @@ fn unused_location(
 }
 
 /// The masters find the original containers by the project's name, but only this computer knows the local paths.
-async fn check_no_local_writer(
-    app: &App,
-    stack: &Stack,
-    mut paths: Vec<&ProjectPath>,
-) -> Result<(), Failure> {
+async fn check_no_local_writer(app: &App, stack: &Stack, mut paths: Vec<&ProjectPath>) -> Result<()> {
     let exclusive = || stack.services.iter().flat_map(|one| one.spec.exclusive_mounts());
     paths.retain(|path| path.local.exists() && exclusive().any(|mount| mount.source == path.name));
     let nodes = if paths.is_empty() { Vec::new() } else { app.api.nodes().await? };

@@ -15,7 +15,7 @@ use skein_proto::v1::Service;
 
 use crate::{
     app::App,
-    failure::Failure,
+    failure::{Failure, Result},
     images::{
         self,
         local::{self, Unresolved},
@@ -39,7 +39,7 @@ pub async fn images(
     known: &[Service],
     build: BuildWhen,
     resolve: ResolveWhen,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let removed =
         if app.conventions.rebuilds_removed_images { local::removed(app, stack).await } else { Vec::new() };
     let is_forced = |service: &StackService| {
@@ -104,7 +104,7 @@ async fn send_unbuilt(
     known: &[Service],
     results: &BTreeMap<ImageQuery, ResolvedImage>,
     deployed: &DeployedSpecs,
-) -> Result<BTreeMap<String, String>, Failure> {
+) -> Result<BTreeMap<String, String>> {
     let mut handled: BTreeSet<_> = stack
         .services
         .iter()
@@ -153,7 +153,7 @@ async fn send_existing(
     app: &App,
     stack: &Stack,
     cause: impl Fn(&StackService) -> Option<Unresolved>,
-) -> Result<BTreeMap<String, String>, Failure> {
+) -> Result<BTreeMap<String, String>> {
     let mut sent = BTreeMap::new();
     for service in &stack.services {
         let name = with_tag(&service.spec.container.image);

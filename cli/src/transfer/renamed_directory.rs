@@ -13,10 +13,14 @@ use std::{
 use skein_compose::{ProjectPath, STACK_LABEL, Stack, stack::name_of_folder};
 use tonic::Code;
 
-use crate::{app::App, cache, failure::Failure};
+use crate::{
+    app::App,
+    cache,
+    failure::{Failure, Result},
+};
 
 /// Returns a sentence for each of the `new` volumes that the cluster has only under an earlier name of the project.
-pub(super) async fn find(app: &App, stack: &Stack, new: &[&ProjectPath]) -> Result<Vec<String>, Failure> {
+pub(super) async fn find(app: &App, stack: &Stack, new: &[&ProjectPath]) -> Result<Vec<String>> {
     let is_named_after =
         |path: &&ProjectPath| path.holds_data && name_of_folder(&path.project).as_ref() == Some(&stack.name);
     let known = stack.paths.iter().find(is_named_after).zip(cache::directory(app, "projects"));

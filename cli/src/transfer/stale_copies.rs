@@ -13,7 +13,10 @@ use skein_proto::v1::{Liveness, StorageQuery, Volume};
 use tonic::Code;
 
 use super::local_node;
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 pub(super) fn physical(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
@@ -57,7 +60,7 @@ pub(super) fn other_views<'a>(stack: &'a Stack, path: &ProjectPath) -> Vec<(&'a 
 
 /// Returns a sentence for each of the `new` mounts whose volume is left from a trial or an abandoned takeover, while
 /// Docker Compose has continued with the path on this node.
-pub(super) async fn outdated_volumes(app: &App, new: &[&ProjectPath]) -> Result<Vec<String>, Failure> {
+pub(super) async fn outdated_volumes(app: &App, new: &[&ProjectPath]) -> Result<Vec<String>> {
     let paths: Vec<_> = new.iter().filter(|path| path.local.exists() && may_be_data(path)).collect();
     if paths.is_empty() || local_node::find(&app.api.nodes().await?).is_none() {
         return Ok(Vec::new());
@@ -80,7 +83,7 @@ pub(super) async fn outdated_volumes(app: &App, new: &[&ProjectPath]) -> Result<
 
 /// Returns a sentence for each path that has its own recent data on this node, while containers write to its volume on
 /// another one. Two servers can have unrelated projects of one name.
-pub(super) async fn other_installations(app: &App, stack: &Stack) -> Result<Vec<String>, Failure> {
+pub(super) async fn other_installations(app: &App, stack: &Stack) -> Result<Vec<String>> {
     let is_candidate = |path: &&ProjectPath| {
         path.holds_data && path.reference.is_none() && path.local.exists() && may_be_data(path)
     };
@@ -115,7 +118,7 @@ pub(super) async fn other_installations(app: &App, stack: &Stack) -> Result<Vec<
     Ok(paths.into_iter().filter_map(describe).collect())
 }
 
-async fn visible_volumes(app: &App) -> Result<Vec<Volume>, Failure> {
+async fn visible_volumes(app: &App) -> Result<Vec<Volume>> {
     match app.api.volumes().await {
         Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => Ok(Vec::new()),
         listed => Ok(listed?.volumes),

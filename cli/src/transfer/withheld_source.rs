@@ -11,14 +11,14 @@ use skein_output::{
 };
 use skein_project_files::{PathRole, role_of_path};
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 fn is_source(path: &ProjectPath, local: &Path) -> bool {
     role_of_path(&path.project, local).is_ok_and(|role| role == PathRole::Source)
 }
 
 /// Call it when the services of `stack` are ready.
-pub async fn check_source_files(app: &App, stack: &Stack) -> Result<(), Failure> {
+pub async fn check_source_files(app: &App, stack: &Stack) -> Result<()> {
     let paths: Vec<_> = stack
         .paths
         .iter()

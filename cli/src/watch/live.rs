@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     app::App,
-    failure::Failure,
+    failure::Result,
     watch::{InstancesSubject, NodesSubject, ResumableWatch, ServicesSubject, WatchSubject},
 };
 
@@ -33,11 +33,11 @@ pub enum RefreshTrigger {
 ///
 /// # Errors
 /// When fetching or printing fails.
-pub async fn list<T, F, Fut>(app: &App, watch: bool, source: RefreshTrigger, fetch: F) -> Result<(), Failure>
+pub async fn list<T, F, Fut>(app: &App, watch: bool, source: RefreshTrigger, fetch: F) -> Result<()>
 where
     T: TableRow,
     F: Fn() -> Fut,
-    Fut: Future<Output = Result<Vec<T>, Failure>>,
+    Fut: Future<Output = Result<Vec<T>>>,
 {
     if !watch {
         return app.print_list(&fetch().await?);
@@ -78,7 +78,7 @@ impl<'a> RefreshWatches<'a> {
         }
     }
 
-    async fn changed(&mut self, fetched: Instant) -> Result<(), Failure> {
+    async fn changed(&mut self, fetched: Instant) -> Result<()> {
         tokio::select! {
             news = next(&mut self.services) => { news?; }
             news = next(&mut self.instances) => { news?; }
@@ -96,13 +96,13 @@ impl<'a> RefreshWatches<'a> {
 async fn skip_until<S: WatchSubject>(
     watch: &mut Option<ResumableWatch<'_, S>>,
     deadline: Instant,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let Some(watch) = watch else { return Ok(()) };
     while watch.next_until(deadline).await?.is_some() {}
     Ok(())
 }
 
-async fn next<S: WatchSubject>(watch: &mut Option<ResumableWatch<'_, S>>) -> Result<(), Failure> {
+async fn next<S: WatchSubject>(watch: &mut Option<ResumableWatch<'_, S>>) -> Result<()> {
     match watch {
         Some(watch) => watch.next().await.map(|_| ()),
         None => std::future::pending().await,
@@ -118,7 +118,7 @@ struct LiveTable {
 }
 
 impl LiveTable {
-    fn show<T: TableRow>(&mut self, app: &App, items: &[T]) -> Result<(), Failure> {
+    fn show<T: TableRow>(&mut self, app: &App, items: &[T]) -> Result<()> {
         match app.format {
             OutputFormat::Table | OutputFormat::Wide if app.terminal.out_is_terminal => {
                 self.redraw(app, items)
@@ -135,7 +135,7 @@ impl LiveTable {
         }
     }
 
-    fn redraw<T: TableRow>(&mut self, app: &App, items: &[T]) -> Result<(), Failure> {
+    fn redraw<T: TableRow>(&mut self, app: &App, items: &[T]) -> Result<()> {
         let width = app.terminal.width.unwrap_or(80);
         let room = app.terminal.height.unwrap_or(24).saturating_sub(2).max(2);
         let full = output::render(items, app.format, text::now(), Some(width));
@@ -153,7 +153,7 @@ impl LiveTable {
         Ok(app.terminal.print(&text)?)
     }
 
-    fn append<T: TableRow>(&mut self, app: &App, items: &[T]) -> Result<(), Failure> {
+    fn append<T: TableRow>(&mut self, app: &App, items: &[T]) -> Result<()> {
         let wide = app.format == OutputFormat::Wide;
         let rows = table::rows(items, wide, text::now());
         let mut text = String::new();

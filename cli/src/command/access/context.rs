@@ -7,7 +7,7 @@ use skein_output::OutputFormat;
 
 use crate::{
     completion,
-    failure::Failure,
+    failure::Result,
     target::{self, contexts},
     terminal::Terminal,
 };
@@ -54,12 +54,7 @@ pub struct AddArgs {
 
 /// # Errors
 /// When the file cannot be read or written, or the context is unknown.
-pub fn run(
-    terminal: &Terminal,
-    format: OutputFormat,
-    path: &Path,
-    command: ContextCommand,
-) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, format: OutputFormat, path: &Path, command: ContextCommand) -> Result<()> {
     let mut stored = contexts::load(path)?;
     let said = match command {
         ContextCommand::Ls(_) => return Ok(terminal.print_list(&stored.rows(), format)?),

@@ -12,7 +12,7 @@ use crate::{
     api::ApiClient,
     app::App,
     connection::ClientCredentials,
-    failure::Failure,
+    failure::{Failure, Result},
     masters::FailoverClient,
     target::{
         self, ConnectionTarget, PIN,
@@ -52,7 +52,7 @@ pub struct LogoutArgs {}
 pub struct WhoamiArgs {}
 
 impl LoginArgs {
-    fn parse(&self) -> Result<(TokenText, Vec<String>), Failure> {
+    fn parse(&self) -> Result<(TokenText, Vec<String>)> {
         let incomplete = || {
             // A token must not appear in logs.
             let typed = if self.token.starts_with("sk") { "this" } else { &self.token };
@@ -91,7 +91,7 @@ impl LoginArgs {
     ///
     /// # Errors
     /// When the token or an address is invalid.
-    pub fn target(&self) -> Result<ConnectionTarget, Failure> {
+    pub fn target(&self) -> Result<ConnectionTarget> {
         let (token, addresses) = self.parse()?;
         let pin = token.pin.ok_or_else(|| usage!("the token does not identify a cluster"))?;
         let access = ClientCredentials::encrypted(pin, None).map_err(Failure::Failed)?;
@@ -101,7 +101,7 @@ impl LoginArgs {
 
 /// # Errors
 /// When the masters reject the token, or the login cannot be stored.
-pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &LoginArgs) -> Result<()> {
     log_in(app, args).await?;
     app.terminal.note("next: skein service ls, or skein --help");
     Ok(())
@@ -111,7 +111,7 @@ pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
 ///
 /// # Errors
 /// As [`run`].
-pub async fn log_in(app: &App, args: &LoginArgs) -> Result<ApiClient, Failure> {
+pub async fn log_in(app: &App, args: &LoginArgs) -> Result<ApiClient> {
     let (token, addresses) = args.parse()?;
     let path = contexts::path(&app.environment);
     let mut contexts = contexts::load(&path)?;
@@ -172,7 +172,7 @@ pub async fn follow_masters(app: &App) {
     }
 }
 
-fn client(app: &App, token: &TokenText, login: &ClusterContext) -> Result<ApiClient, Failure> {
+fn client(app: &App, token: &TokenText, login: &ClusterContext) -> Result<ApiClient> {
     let received = login.token.as_ref().and_then(|text| text.parse::<TokenText>().ok());
     let access = token.pin.map(|pin| ClientCredentials::encrypted(pin, received.as_ref()));
     let access = access.transpose().map_err(Failure::Failed)?.unwrap_or_default();
@@ -192,7 +192,7 @@ async fn all_masters(api: &ApiClient) -> Vec<String> {
 
 /// # Errors
 /// When there is no such context, or the file cannot be written.
-pub fn log_out(terminal: &Terminal, path: &Path, context: Option<&str>) -> Result<(), Failure> {
+pub fn log_out(terminal: &Terminal, path: &Path, context: Option<&str>) -> Result<()> {
     let mut contexts = contexts::load(path)?;
     let (name, was_logged_in) = contexts.log_out(context)?;
     if !was_logged_in {
@@ -206,7 +206,7 @@ pub fn log_out(terminal: &Terminal, path: &Path, context: Option<&str>) -> Resul
 
 /// # Errors
 /// Any error that the masters return.
-pub async fn who_am_i(app: &App) -> Result<(), Failure> {
+pub async fn who_am_i(app: &App) -> Result<()> {
     let caller = app.api.caller().await?;
     match (app.format, &caller.user) {
         (OutputFormat::Table | OutputFormat::Wide, Some(user)) => {

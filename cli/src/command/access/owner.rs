@@ -4,7 +4,7 @@ use clap_complete::ArgValueCompleter;
 use skein_output::{OutputFormat, owner::ownership};
 use skein_proto::v1::{NameKind, Owner};
 
-use crate::{app::App, command::each, completion, failure::Failure};
+use crate::{app::App, command::each, completion, failure::Result};
 
 /// Manage which stacks own hosts, ports, volumes and other names
 #[derive(Debug, clap::Subcommand)]
@@ -103,7 +103,7 @@ impl From<KindArg> for NameKind {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: OwnerCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: OwnerCommand) -> Result<()> {
     match command {
         OwnerCommand::Ls(LsArgs { kind, stack }) => {
             let mut owners = app.api.owners().await?;

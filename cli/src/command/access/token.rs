@@ -14,7 +14,7 @@ use skein_proto::{
 };
 use skein_security::{TokenPurpose, TokenText};
 
-use crate::{app::App, command::each, completion, connection::is_socket, failure::Failure};
+use crate::{app::App, command::each, completion, connection::is_socket, failure::Result};
 
 /// Manage API, login and join tokens
 #[derive(Debug, clap::Subcommand)]
@@ -62,7 +62,7 @@ pub struct RmArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: TokenCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: TokenCommand) -> Result<()> {
     match command {
         TokenCommand::Ls(args) => {
             let tokens = app.api.tokens(&args.user.unwrap_or_default()).await?;
@@ -79,7 +79,7 @@ pub async fn run(app: &App, command: TokenCommand) -> Result<(), Failure> {
     }
 }
 
-async fn create(app: &App, args: CreateArgs) -> Result<(), Failure> {
+async fn create(app: &App, args: CreateArgs) -> Result<()> {
     let request = CreateTokenRequest {
         kind: TokenKind::Api.into(),
         user: args.user,
@@ -110,7 +110,7 @@ pub fn print_new(
     created: &CreateTokenResponse,
     about: &str,
     command: impl FnOnce(&str) -> String,
-) -> Result<(), Failure> {
+) -> Result<()> {
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
         return app.print_one(created);
     }

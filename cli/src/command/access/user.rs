@@ -10,7 +10,7 @@ use skein_proto::{
 };
 
 use super::token::print_new;
-use crate::{app::App, command::each, completion, failure::Failure};
+use crate::{app::App, command::each, completion, failure::Result};
 
 /// Manage users
 #[derive(Debug, clap::Subcommand)]
@@ -143,7 +143,7 @@ impl From<PrivilegeArg> for v1::Privilege {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: UserSubcommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: UserSubcommand) -> Result<()> {
     match command {
         UserSubcommand::Ls(LsArgs {}) => app.print_list(&app.api.users().await?),
         UserSubcommand::Add(args) => add(app, args).await,
@@ -157,7 +157,7 @@ pub async fn run(app: &App, command: UserSubcommand) -> Result<(), Failure> {
     }
 }
 
-async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
+async fn add(app: &App, args: AddArgs) -> Result<()> {
     let previous = app.api.users().await?.into_iter().find(|user| user.name == args.name);
     let user = User {
         name: args.name,
@@ -185,7 +185,7 @@ async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
     print_login(app, &user.name, None).await
 }
 
-async fn print_login(app: &App, name: &str, valid_for: Option<Duration>) -> Result<(), Failure> {
+async fn print_login(app: &App, name: &str, valid_for: Option<Duration>) -> Result<()> {
     let request = CreateTokenRequest {
         kind: TokenKind::Login.into(),
         user: name.to_owned(),

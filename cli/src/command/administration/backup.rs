@@ -21,7 +21,10 @@ use skein_proto::v1::RestoreTest;
 use skein_security::ClusterKey;
 use tokio::task::spawn_blocking;
 
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 /// Maximum number of violated rules to show; the first few are enough to diagnose the problem.
 const SHOWN_RULES: usize = 10;
@@ -80,7 +83,7 @@ pub struct LsArgs {}
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: BackupCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Enable(args) => Box::pin(schedule::enable(app, args)).await,
         BackupCommand::Disable(_) => Box::pin(schedule::disable(app)).await,
@@ -91,7 +94,7 @@ pub async fn run(app: &App, command: BackupCommand) -> Result<(), Failure> {
     }
 }
 
-async fn save(app: &App, file: &Path) -> Result<(), Failure> {
+async fn save(app: &App, file: &Path) -> Result<()> {
     let path = app.folder.join(file);
     // Create the file before contacting a master, because this step fails most often.
     let staged = stage(&path).map_err(|error| unwritable(file, &error))?;
@@ -137,7 +140,7 @@ fn verify_and_commit(staged: StagedFile, target: &Path) -> Result<Header, Backup
     Ok(header)
 }
 
-async fn verify(app: &App, args: &VerifyArgs) -> Result<(), Failure> {
+async fn verify(app: &App, args: &VerifyArgs) -> Result<()> {
     let refused = |error: BackupError| Failure::Failed(explained(&args.file, &error));
     let path = app.folder.join(&args.file);
     let opened = spawn_blocking(move || Backup::open(File::open(path)?));
@@ -169,7 +172,7 @@ fn explained(file: &Path, error: &BackupError) -> String {
 }
 
 /// Returns the key of an encrypted file, from the cluster key or from a master.
-async fn key(app: &App, args: &VerifyArgs, header: &Header) -> Result<Option<FileKey>, Failure> {
+async fn key(app: &App, args: &VerifyArgs, header: &Header) -> Result<Option<FileKey>> {
     let Some(encryption) = &header.encryption else { return Ok(None) };
     if let Some(file) = &args.cluster_key_file {
         let key =
@@ -225,7 +228,7 @@ fn format_summary(format: OutputFormat, file: &Path, header: &Header, state: &Cl
     }
 }
 
-async fn list(app: &App) -> Result<(), Failure> {
+async fn list(app: &App) -> Result<()> {
     let listed = app.api.backups().await?;
     app.print_list(&listed.backups)?;
     let master = &listed.master;

@@ -11,7 +11,7 @@ mod status;
 use clap_complete::ArgValueCompleter;
 use skein_proto::v1::{AddMasterRequest, RemoveMasterResponse};
 
-use crate::{app::App, completion, failure::Failure};
+use crate::{app::App, completion, failure::Result};
 
 /// Manage masters and cluster settings
 #[derive(Debug, clap::Subcommand)]
@@ -90,7 +90,7 @@ pub struct TransferArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: ClusterCommand) -> Result<()> {
     match command {
         // It has already run, because it does not need a master.
         ClusterCommand::Create(_) => Ok(()),

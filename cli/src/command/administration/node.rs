@@ -20,7 +20,7 @@ use crate::{
     app::App,
     command::{each, resources::volume::undeployed::suggest_restores},
     completion,
-    failure::Failure,
+    failure::{Failure, Result},
     progress::{self, WaitArgs, WaitGoal, leaving, moves, replacements},
     watch::live::{self, RefreshTrigger},
 };
@@ -187,7 +187,7 @@ fn parse_label(text: &str) -> Result<(String, Option<String>), String> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: NodeCommand) -> Result<()> {
     match command {
         NodeCommand::Ls(args) => {
             live::list(app, args.watch, RefreshTrigger::Nodes, || async {
@@ -252,7 +252,7 @@ fn master_of<'a>(node: &Node, members: &'a [Member]) -> Option<&'a Member> {
     members.iter().find(|one| hosts_master(machine, &one.name, [&one.cluster_address, &one.api_address]))
 }
 
-async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
+async fn drain(app: &App, args: &DrainArgs) -> Result<()> {
     let within = if args.force { Some(Duration::ZERO) } else { args.deadline };
     let mut moved = Vec::new();
     for node in args.nodes.nodes.iter().filter(|_| !args.force && !args.wait.detach) {
@@ -305,7 +305,7 @@ async fn plan_moves(
     app: &App,
     args: &DrainArgs,
     within: Option<Duration>,
-) -> Result<Vec<(DrainNodeRequest, bool)>, Failure> {
+) -> Result<Vec<(DrainNodeRequest, bool)>> {
     let mut requests = Vec::new();
     for node in args.nodes.nodes.iter().filter(|_| within != Some(Duration::ZERO)) {
         let request = DrainNodeRequest {
@@ -352,7 +352,7 @@ async fn report_loss(app: &App, mut node: Node) -> String {
     format!("; its services have lost this data: {}", data.join(", "))
 }
 
-async fn remove(app: &App, node: &str, force: bool) -> Result<(), Failure> {
+async fn remove(app: &App, node: &str, force: bool) -> Result<()> {
     let mut result = app.api.delete_node(node, force).await;
     if let Err(Failure::Refused(refusal)) = &mut result
         && refusal.code == tonic::Code::FailedPrecondition
@@ -409,7 +409,7 @@ async fn set(
     availability: Availability,
     drain_within: Option<Duration>,
     word: &str,
-) -> Result<Vec<WaitGoal>, Failure> {
+) -> Result<Vec<WaitGoal>> {
     each(app, &args.nodes, |node| async move {
         let node = app.api.set_availability(&node, availability, drain_within).await?;
         app.print_done(&node, &format!("{} {word}", name(&node)))?;
@@ -418,7 +418,7 @@ async fn set(
     .await
 }
 
-async fn label(app: &App, args: &LabelArgs) -> Result<(), Failure> {
+async fn label(app: &App, args: &LabelArgs) -> Result<()> {
     let node = app.api.node(&args.node).await?;
     let mut labels: HashMap<String, String> = node.labels.clone();
     for (key, value) in &args.labels {

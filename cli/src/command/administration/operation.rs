@@ -1,6 +1,6 @@
 //! `skein operation`: lists, shows and cancels the operations that other commands have started.
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// Show or cancel operations, such as a move of data, or the restore or retirement of a node
 ///
@@ -37,7 +37,7 @@ pub struct CancelArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: OperationSubcommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: OperationSubcommand) -> Result<()> {
     match command {
         OperationSubcommand::Ls(_) => app.print_list(&app.api.operations().await?),
         OperationSubcommand::Inspect(args) => app.print_one(&app.api.operation(&args.id).await?),

@@ -15,7 +15,13 @@ use skein_compose::{self as compose, DEFAULT_HOLD};
 use skein_output::{OutputFormat, text};
 use skein_proto::v1;
 
-use crate::{app::App, command::each, completion, failure::Failure, files};
+use crate::{
+    app::App,
+    command::each,
+    completion,
+    failure::{Failure, Result},
+    files,
+};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
@@ -157,7 +163,7 @@ fn scale(text: &str) -> Result<(String, u32), String> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: PoolCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: PoolCommand) -> Result<()> {
     match command {
         PoolCommand::Apply(args) => apply(app, args).await,
         PoolCommand::Ls(LsArgs {}) => list(app).await,
@@ -186,7 +192,7 @@ pub async fn run(app: &App, command: PoolCommand) -> Result<(), Failure> {
     }
 }
 
-async fn list(app: &App) -> Result<(), Failure> {
+async fn list(app: &App) -> Result<()> {
     let v1::ListPoolsResponse { mut pools, max_hourly_cost } = app.api.pools().await?;
     pools.sort_by_key(|pool| pool.spec.as_ref().map(|spec| spec.name.clone()));
     app.print_list(&pools)?;
@@ -201,14 +207,14 @@ async fn list(app: &App) -> Result<(), Failure> {
     Ok(())
 }
 
-fn read(app: &App, file: &Path) -> Result<Vec<PoolSpec>, Failure> {
+fn read(app: &App, file: &Path) -> Result<Vec<PoolSpec>> {
     let name = file.display().to_string();
     let text = files::read_text_argument(&app.folder, file, files::MAX_TEXT_BYTES);
     let text = text.map_err(|error| usage!("{name}: {error}"))?;
     compose::pools(&name, &text).map_err(Failure::File)
 }
 
-async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
+async fn apply(app: &App, args: ApplyArgs) -> Result<()> {
     for spec in read(app, &args.file)? {
         let answer = app.api.apply_pool(v1::PoolSpec::from(&spec), args.dry_run).await?;
         let did = match (answer.created, args.dry_run) {
@@ -225,7 +231,7 @@ async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn simulate(app: &App, args: SimulateArgs) -> Result<(), Failure> {
+async fn simulate(app: &App, args: SimulateArgs) -> Result<()> {
     let pools = match &args.file {
         Some(file) => read(app, file)?,
         None => Vec::new(),

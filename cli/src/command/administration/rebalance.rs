@@ -10,7 +10,7 @@ use skein_proto::v1::{RebalanceGoal, RebalanceResponse};
 use crate::{
     app::App,
     completion,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Result, UnmetGoal, UnmetGoalReason},
     progress::{self, WaitArgs, poll::Poller},
 };
 
@@ -56,7 +56,7 @@ pub struct RebalanceArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: RebalanceArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: RebalanceArgs) -> Result<()> {
     if args.stop {
         let stopped = app.api.stop_rebalance().await?;
         let said = if stopped {
@@ -80,7 +80,7 @@ pub async fn run(app: &App, args: RebalanceArgs) -> Result<(), Failure> {
     wait(app, args.wait.wait_timeout).await
 }
 
-fn show(app: &App, answer: &RebalanceResponse) -> Result<(), Failure> {
+fn show(app: &App, answer: &RebalanceResponse) -> Result<()> {
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
         return app.print_one(&RebalanceOutput(answer.clone()));
     }
@@ -92,7 +92,7 @@ fn show(app: &App, answer: &RebalanceResponse) -> Result<(), Failure> {
 }
 
 /// Waits until the rebalancing is complete.
-async fn wait(app: &App, longest: Duration) -> Result<(), Failure> {
+async fn wait(app: &App, longest: Duration) -> Result<()> {
     let poller = Poller::start(PAUSE, longest);
     let mut moves = 0;
     loop {

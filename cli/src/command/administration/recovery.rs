@@ -8,7 +8,7 @@ use skein_common::event::EventReason;
 use skein_output::{OutputFormat, text};
 use skein_proto::v1::{FinishRecoveryRequest, Image, RecoveryAction, RecoveryFinding, Severity};
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 const NOT_OPEN: &str = "No recovery is in progress: the masters are operating normally.";
 
@@ -60,7 +60,7 @@ pub struct ConfirmArgs {}
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: RecoverySubcommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: RecoverySubcommand) -> Result<()> {
     match command {
         RecoverySubcommand::Ls(LsArgs {}) => list(app).await,
         RecoverySubcommand::Finish(FinishArgs { discard, reopen }) => finish(app, discard, reopen).await,
@@ -96,7 +96,7 @@ async fn missing_images(app: &App) -> Vec<Image> {
     images.iter().filter(is_missing).cloned().collect()
 }
 
-async fn list(app: &App) -> Result<(), Failure> {
+async fn list(app: &App) -> Result<()> {
     let recovery = app.api.recovery().await?;
     app.print_list(&recovery.findings)?;
     warn_of_suspended_tokens(app, recovery.suspended_tokens);
@@ -125,7 +125,7 @@ async fn list(app: &App) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn finish(app: &App, discard: bool, reopen: bool) -> Result<(), Failure> {
+async fn finish(app: &App, discard: bool, reopen: bool) -> Result<()> {
     let recovery = app.api.recovery().await?;
     let was_open = recovery.backup_created_at.is_some();
     let findings =

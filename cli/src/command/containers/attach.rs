@@ -9,7 +9,7 @@ use super::{
     container_stream::ContainerStream,
     exec::{self, request},
 };
-use crate::{app::App, completion, failure::Failure};
+use crate::{app::App, completion, failure::Result};
 
 /// Attach to the main process of a container
 ///
@@ -32,7 +32,7 @@ pub struct AttachArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: AttachArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: AttachArgs) -> Result<()> {
     let to = ConnectTo::MainProcess(v1::MainProcess::default());
     let ContainerStream { started, requests, answers } = ContainerStream::open(app, &args.target, to).await?;
     let process = started.main_process.unwrap_or_default();

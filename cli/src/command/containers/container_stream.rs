@@ -18,7 +18,10 @@ use tonic::{Status, Streaming};
 use tonic_types::StatusExt as _;
 
 use super::exec::{self, ExecRequestSender, request};
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 pub struct ContainerStream {
     pub started: v1::ExecStarted,
@@ -28,7 +31,7 @@ pub struct ContainerStream {
 
 impl ContainerStream {
     /// Connects to an instance, or to a service's first running instance.
-    pub async fn open(app: &App, target: &str, to: ConnectTo) -> Result<Self, Failure> {
+    pub async fn open(app: &App, target: &str, to: ConnectTo) -> Result<Self> {
         let start = v1::ExecStart {
             target: target.to_owned(),
             stdin: true,
@@ -50,7 +53,7 @@ impl ContainerStream {
         mut self,
         from: impl AsyncRead + Unpin,
         to: impl AsyncWrite + Unpin,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         let credit = Semaphore::new(STDIN_WINDOW);
         tokio::select! {
             received = receive(&mut self.answers, to, &credit) => received,
@@ -62,7 +65,7 @@ impl ContainerStream {
     }
 }
 
-async fn next(answers: &mut Streaming<v1::ExecResponse>) -> Result<Option<Said>, Failure> {
+async fn next(answers: &mut Streaming<v1::ExecResponse>) -> Result<Option<Said>> {
     let answer = answers.message().await.map_err(|status| lost(&status))?;
     let answer = answer.ok_or_else(|| lost(&Status::unavailable("the stream was closed")))?;
     Ok(answer.message)
@@ -79,7 +82,7 @@ async fn receive(
     answers: &mut Streaming<v1::ExecResponse>,
     mut to: impl AsyncWrite + Unpin,
     credit: &Semaphore,
-) -> Result<(), Failure> {
+) -> Result<()> {
     loop {
         match next(answers).await? {
             Some(Said::Stdout(bytes)) => to.write_all(&bytes).await?,

@@ -20,7 +20,10 @@ use tokio::{
 };
 
 use super::container_stream::ContainerStream;
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 /// The longest chain of symbolic links that Linux follows.
 const MAX_LINKS: usize = 40;
@@ -82,7 +85,7 @@ impl<'a> CopyLocation<'a> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: CpArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: CpArgs) -> Result<()> {
     match (CopyLocation::parse(&args.source), CopyLocation::parse(&args.destination)) {
         (CopyLocation::Container { .. }, CopyLocation::Container { .. }) => {
             Err(usage!("copying between containers is not supported"))
@@ -135,7 +138,7 @@ struct CopySource {
 }
 
 impl CopySource {
-    fn new(path: &str) -> Result<Self, Failure> {
+    fn new(path: &str) -> Result<Self> {
         if path.is_empty() {
             return Err(usage!("a path is missing after the colon"));
         }
@@ -149,7 +152,7 @@ impl CopySource {
 }
 
 /// Returns the path at the end of a chain of links. It reads only the first entry of each archive.
-async fn follow_links(app: &App, target: &str, mut path: String) -> Result<String, Failure> {
+async fn follow_links(app: &App, target: &str, mut path: String) -> Result<String> {
     for _ in 0..MAX_LINKS {
         let stream = ContainerStream::open(app, target, ConnectTo::ReadPath(path.clone())).await?;
         let (reader, writer) = io::pipe()?;
@@ -165,7 +168,7 @@ async fn follow_links(app: &App, target: &str, mut path: String) -> Result<Strin
 }
 
 /// Copies to `to`, or to standard output as an archive. Returns the size of the files.
-async fn download(app: &App, target: &str, source: CopySource, to: Option<PathBuf>) -> Result<u64, Failure> {
+async fn download(app: &App, target: &str, source: CopySource, to: Option<PathBuf>) -> Result<u64> {
     let stream = ContainerStream::open(app, target, ConnectTo::ReadPath(source.path)).await?;
     let (reader, writer) = io::pipe()?;
     let unpacked = in_thread(move || match to {
@@ -188,7 +191,7 @@ async fn upload(
     target: &str,
     path: &str,
     keeps_owners: bool,
-) -> Result<(u64, String), Failure> {
+) -> Result<(u64, String)> {
     let source = from.map(CopySource::new).transpose()?;
     let source = match source {
         Some(source) => {
@@ -232,7 +235,7 @@ fn destination_name(
     from: &Path,
     (is_content, is_folder): (bool, bool),
     path: &str,
-) -> Result<PathBuf, Failure> {
+) -> Result<PathBuf> {
     if found.is_folder {
         if is_folder && is_content {
             return Ok(PathBuf::new());

@@ -26,7 +26,7 @@ use crate::{
     api,
     app::App,
     completion,
-    failure::Failure,
+    failure::{Failure, Result},
     masters::RetrySafety,
     terminal::mode::{self, ModeGuard},
 };
@@ -79,7 +79,7 @@ pub struct ProcessArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: ExecArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: ExecArgs) -> Result<()> {
     let start = start(app, &args)?;
     let (requests, answers) = connect(app, start).await?;
     run_attached(requests, answers, args.process.interactive, args.process.tty).await
@@ -92,7 +92,7 @@ pub(super) async fn run_attached(
     mut answers: Streaming<v1::ExecResponse>,
     interactive: bool,
     tty: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let mut pipes = StdioPipes::open(interactive);
     // From here on, dropping this value restores the terminal, however the function returns.
     let raw = if tty && interactive { ModeGuard::raw()? } else { None };
@@ -111,7 +111,7 @@ pub(super) async fn run_attached(
     exit_with(code)
 }
 
-pub fn exit_with(code: i32) -> Result<(), Failure> {
+pub fn exit_with(code: i32) -> Result<()> {
     match code {
         0 => Ok(()),
         // A failure must not become 0 when the exit code is truncated to its low byte.
@@ -120,7 +120,7 @@ pub fn exit_with(code: i32) -> Result<(), Failure> {
 }
 
 impl ProcessArgs {
-    pub fn overrides(&self, app: &App, command: &[String]) -> Result<v1::ProcessOverrides, Failure> {
+    pub fn overrides(&self, app: &App, command: &[String]) -> Result<v1::ProcessOverrides> {
         if self.tty && self.interactive && !mode::is_terminal() {
             return Err(usage!("standard input is not a terminal: omit -t"));
         }
@@ -140,7 +140,7 @@ impl ProcessArgs {
     }
 }
 
-fn start(app: &App, args: &ExecArgs) -> Result<v1::ExecStart, Failure> {
+fn start(app: &App, args: &ExecArgs) -> Result<v1::ExecStart> {
     let v1::ProcessOverrides { command, user, working_dir, environment } =
         args.process.overrides(app, &args.command)?;
     let (tty, stdin) = (args.process.tty, args.process.interactive);
@@ -164,7 +164,7 @@ pub(super) type ExecRequestSender = mpsc::Sender<v1::ExecRequest>;
 pub async fn connect(
     app: &App,
     start: v1::ExecStart,
-) -> Result<(ExecRequestSender, Streaming<v1::ExecResponse>), Failure> {
+) -> Result<(ExecRequestSender, Streaming<v1::ExecResponse>)> {
     let sender = RefCell::new(None);
     let answers = app
         .api
@@ -190,7 +190,7 @@ async fn output(
     answers: &mut Streaming<v1::ExecResponse>,
     out: &mut pipes::OutputWriters,
     credit: &Semaphore,
-) -> Result<i32, Failure> {
+) -> Result<i32> {
     loop {
         match answers.message().await.map_err(lost)?.map(|answer| answer.message) {
             Some(Some(Said::Stdout(bytes))) => out.stdout(bytes).await?,

@@ -18,7 +18,13 @@ use tokio::sync::oneshot;
 
 pub use self::printer::replica_name;
 use self::reader::LogStreamReader;
-use crate::{app::App, command::workloads::job::order_of_runs, completion, failure::Failure, time_argument};
+use crate::{
+    app::App,
+    command::workloads::job::order_of_runs,
+    completion,
+    failure::{Failure, Result},
+    time_argument,
+};
 
 /// Show the container logs of a service or an instance
 ///
@@ -112,7 +118,7 @@ fn parse_tail(text: &str) -> Result<u32, ParseIntError> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: LogsArgs) -> Result<()> {
     let LogsArgs { mut target, options } = args;
     let service = app.api.service(&target).await;
     // Unlike an ID, the name of a container also belonged to the replica's earlier instances.
@@ -144,18 +150,13 @@ pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
 }
 
 /// Shows the archived logs of something that does not exist. Fails with `missing` if there are none.
-pub async fn show_removed(
-    app: &App,
-    options: LogOptions,
-    source: Source,
-    missing: Failure,
-) -> Result<(), Failure> {
+pub async fn show_removed(app: &App, options: LogOptions, source: Source, missing: Failure) -> Result<()> {
     let options = LogOptions { all: true, previous: false, ..options };
     let reader = LogStreamReader::new(app, &options, source, false).failing_if_empty(missing);
     app.until_stdout_closes(Box::pin(reader.run())).await
 }
 
-pub async fn show(app: &App, options: &LogOptions, source: Source, previous: bool) -> Result<(), Failure> {
+pub async fn show(app: &App, options: &LogOptions, source: Source, previous: bool) -> Result<()> {
     app.until_stdout_closes(Box::pin(LogStreamReader::new(app, options, source, previous).run())).await
 }
 
@@ -165,7 +166,7 @@ pub async fn show_services(
     options: &LogOptions,
     stack: &str,
     services: Vec<String>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let reader =
         LogStreamReader::new(app, options, Source::Stack(stack.to_owned()), false).limited_to(services);
     app.until_stdout_closes(Box::pin(reader.run())).await
@@ -178,13 +179,13 @@ pub async fn follow_until(
     stack: &str,
     services: Vec<String>,
     last: oneshot::Receiver<Vec<Instance>>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let reader = LogStreamReader::new(app, options, Source::Stack(stack.to_owned()), false);
     app.until_stdout_closes(Box::pin(reader.limited_to(services).ending_with(last).run())).await
 }
 
 /// Returns the latest run of a scheduled job, because the job's output is the output of its runs.
-async fn latest_run(app: &App, job: &Service) -> Result<Source, Failure> {
+async fn latest_run(app: &App, job: &Service) -> Result<Source> {
     let runs = app.api.runs(&job.id).await?;
     let Some(run) = runs.into_iter().max_by_key(order_of_runs) else {
         let name = name(job);
@@ -197,16 +198,16 @@ async fn latest_run(app: &App, job: &Service) -> Result<Source, Failure> {
 /// Finds a service by id or name, or an instance by ID or by a name such as `web.3`. Also returns whether to read an
 /// earlier container: with `previous`, that is the one before the last restart. If the instance was never restarted,
 /// the instance that it replaced is returned instead.
-pub async fn find(app: &App, target: &str, previous: bool) -> Result<(Source, bool), Failure> {
+pub async fn find(app: &App, target: &str, previous: bool) -> Result<(Source, bool)> {
     resolve(app, target, app.api.service(target).await, previous).await
 }
 
 async fn resolve(
     app: &App,
     target: &str,
-    service: Result<Service, Failure>,
+    service: Result<Service>,
     previous: bool,
-) -> Result<(Source, bool), Failure> {
+) -> Result<(Source, bool)> {
     let not_found = match service {
         Ok(service) if service.schedule.is_some() => {
             return Ok((latest_run(app, &service).await?, previous));

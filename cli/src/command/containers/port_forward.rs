@@ -18,7 +18,11 @@ use tokio::{
 };
 
 use super::{container_stream::ContainerStream, exec, logs};
-use crate::{app::App, completion, failure::Failure};
+use crate::{
+    app::App,
+    completion,
+    failure::{Failure, Result},
+};
 
 /// Delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -68,7 +72,7 @@ impl FromStr for PortPair {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: PortForwardArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: PortForwardArgs) -> Result<()> {
     // Report an unknown name immediately instead of on the first connection.
     logs::find(app, &args.target, false).await?;
     // The same for a missing permission. Other errors may be gone by the first connection.
@@ -89,7 +93,7 @@ pub async fn run(app: &App, args: PortForwardArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn listen(args: &PortForwardArgs, ports: PortPair) -> Result<TcpListener, Failure> {
+async fn listen(args: &PortForwardArgs, ports: PortPair) -> Result<TcpListener> {
     let address = SocketAddr::new(args.address, ports.local);
     TcpListener::bind(address).await.map_err(|error| {
         let (target, remote) = (&args.target, ports.remote);
@@ -124,7 +128,7 @@ async fn serve(app: &App, target: &str, listener: TcpListener, local: SocketAddr
     }
 }
 
-async fn forward(app: &App, target: &str, mut stream: TcpStream, port: u16) -> Result<(), Failure> {
+async fn forward(app: &App, target: &str, mut stream: TcpStream, port: u16) -> Result<()> {
     // Disable Nagle's algorithm, because clients that send small messages wait for each response.
     let _ = stream.set_nodelay(true);
     let opened = ContainerStream::open(app, target, ConnectTo::Port(port.into())).await?;

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     app::App,
     completion,
-    failure::Failure,
+    failure::{Failure, Result},
     watch::{InstancesSubject, ResumableWatch, WatchUpdate},
 };
 
@@ -77,7 +77,7 @@ pub struct RunOptions {
 
 /// # Errors
 /// When the command cannot be started, or exits with a code other than 0.
-pub async fn run(app: &App, args: RunArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: RunArgs) -> Result<()> {
     let job = start(
         app,
         v1::RunOneOffRequest { service: args.service, ..args.options.request(app, &args.command)? },
@@ -90,7 +90,7 @@ pub async fn run(app: &App, args: RunArgs) -> Result<(), Failure> {
 }
 
 impl RunOptions {
-    pub fn request(&self, app: &App, command: &[String]) -> Result<v1::RunOneOffRequest, Failure> {
+    pub fn request(&self, app: &App, command: &[String]) -> Result<v1::RunOneOffRequest> {
         Ok(v1::RunOneOffRequest {
             process: Some(self.process.overrides(app, command)?),
             entrypoint: self.entrypoint.iter().cloned().collect(),
@@ -103,7 +103,7 @@ impl RunOptions {
 }
 
 /// Returns the job that runs the command.
-pub async fn start(app: &App, request: v1::RunOneOffRequest) -> Result<Service, Failure> {
+pub async fn start(app: &App, request: v1::RunOneOffRequest) -> Result<Service> {
     let response = Box::pin(app.api.run_one_off(request)).await?;
     for warning in &response.warnings {
         app.terminal.print_stderr(&format!("warning: {}", printable(warning)));
@@ -112,11 +112,7 @@ pub async fn start(app: &App, request: v1::RunOneOffRequest) -> Result<Service, 
 }
 
 /// Returns the ID of the container once its process has started; `None` = the job is still waiting.
-pub async fn wait_until_started(
-    app: &App,
-    job: &Service,
-    args: &RunOptions,
-) -> Result<Option<String>, Failure> {
+pub async fn wait_until_started(app: &App, job: &Service, args: &RunOptions) -> Result<Option<String>> {
     match timeout(args.wait_timeout, wait_for(app, job, |one| phase(one) > Phase::Starting)).await {
         Ok(Ok(instance)) if has_terminated(&instance) && exit_code(&instance).is_none() => {
             outcome(&instance).map(|()| None)
@@ -133,7 +129,7 @@ pub async fn wait_until_started(
 }
 
 /// Attaches to the job's command, and removes the job afterward, unless it `stays` and the command has exited.
-pub async fn follow(app: &App, job: &Service, args: &RunOptions, stays: bool) -> Result<(), Failure> {
+pub async fn follow(app: &App, job: &Service, args: &RunOptions, stays: bool) -> Result<()> {
     let name = name(job);
     let mut keep = false;
     let result = tokio::select! {
@@ -154,7 +150,7 @@ pub async fn follow(app: &App, job: &Service, args: &RunOptions, stays: bool) ->
 }
 
 /// Sets `keep` if the job's log is the only record of what the command did.
-async fn attend(app: &App, job: &Service, args: &RunOptions, keep: &mut bool) -> Result<(), Failure> {
+async fn attend(app: &App, job: &Service, args: &RunOptions, keep: &mut bool) -> Result<()> {
     let name = name(job);
     let created = timeout(args.wait_timeout, wait_for(app, job, |one| phase(one) >= Phase::Starting)).await;
     let limit = humantime::format_duration(args.wait_timeout);
@@ -190,7 +186,7 @@ fn exit_code(instance: &Instance) -> Option<i64> {
     instance.observed.as_ref()?.exit_code.filter(|_| phase(instance) != Phase::Rejected)
 }
 
-fn outcome(instance: &Instance) -> Result<(), Failure> {
+fn outcome(instance: &Instance) -> Result<()> {
     match exit_code(instance) {
         Some(code) => exec::exit_with(code.try_into().unwrap_or(1)),
         None => Err(failed!("{} failed: {}", instance.name, message(instance))),
@@ -198,11 +194,7 @@ fn outcome(instance: &Instance) -> Result<(), Failure> {
 }
 
 /// Waits until the job's instance meets a condition, and reports what delays its start.
-pub async fn wait_for(
-    app: &App,
-    job: &Service,
-    is_met: impl Fn(&Instance) -> bool,
-) -> Result<Instance, Failure> {
+pub async fn wait_for(app: &App, job: &Service, is_met: impl Fn(&Instance) -> bool) -> Result<Instance> {
     let subject = InstancesSubject { service: job.id.clone(), node: String::new() };
     let (mut watch, mut shown, mut latest) =
         (ResumableWatch::new(&app.api.masters, subject), String::new(), 0);

@@ -16,7 +16,12 @@ use skein_proto::{
     v1::{self, AlertPhase},
 };
 
-use crate::{app::App, command::each, failure::Failure, files};
+use crate::{
+    app::App,
+    command::each,
+    failure::{Failure, Result},
+    files,
+};
 
 /// List alerts and manage alert rules, receivers and silences
 #[derive(Debug, clap::Subcommand)]
@@ -152,7 +157,7 @@ pub struct SilenceExpireArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: AlertCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: AlertCommand) -> Result<()> {
     match command {
         AlertCommand::Ls(args) => {
             let mut found = app.api.alerts(args.matchers).await?;
@@ -214,7 +219,7 @@ fn rank(alert: &v1::Alert) -> u8 {
     phase + severity
 }
 
-async fn rules(app: &App, wanted: &[String]) -> Result<(), Failure> {
+async fn rules(app: &App, wanted: &[String]) -> Result<()> {
     let v1::ListRulesResponse { rules, receivers } = app.api.alert_rules().await?;
     let name = |rule: &v1::RuleStatus| rule.rule.clone().unwrap_or_default().name;
     let is_wanted = |rule: &v1::RuleStatus| wanted.is_empty() || wanted.contains(&name(rule));
@@ -235,7 +240,7 @@ async fn rules(app: &App, wanted: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
+async fn apply(app: &App, args: ApplyArgs) -> Result<()> {
     let shown = args.file.display().to_string();
     let text = files::read_text_argument(&app.folder, &args.file, files::MAX_TEXT_BYTES);
     let text = text.map_err(|error| usage!("{shown}: {error}"))?;
@@ -259,7 +264,7 @@ async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn silence(app: &App, command: SilenceCommand) -> Result<(), Failure> {
+async fn silence(app: &App, command: SilenceCommand) -> Result<()> {
     match command {
         SilenceCommand::Add(args) => {
             let silence = v1::Silence {

@@ -13,7 +13,7 @@ use skein_proto::v1::{AutoscaleDecision, AutoscaleMode, AutoscaleStatus};
 use crate::{
     app::App,
     completion,
-    failure::Failure,
+    failure::Result,
     watch::live::{self, RefreshTrigger},
 };
 
@@ -79,7 +79,7 @@ pub struct ExplainArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: AutoscaleCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: AutoscaleCommand) -> Result<()> {
     match command {
         AutoscaleCommand::Status(args) => status(app, &args).await,
         AutoscaleCommand::History(args) => history(app, &args).await,
@@ -91,7 +91,7 @@ const fn is_table(format: OutputFormat) -> bool {
     matches!(format, OutputFormat::Table | OutputFormat::Wide)
 }
 
-async fn status(app: &App, args: &StatusArgs) -> Result<(), Failure> {
+async fn status(app: &App, args: &StatusArgs) -> Result<()> {
     let fetch = || async {
         let services = app.api.autoscale_status(&args.service).await?;
         Ok(services.into_iter().map(AutoscaledService).collect::<Vec<_>>())
@@ -116,7 +116,7 @@ fn caption(bars: &[Bar], bar: Duration) -> String {
     format!("instances over the last {}", text::exact_duration(bar.saturating_mul(shown)))
 }
 
-async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
+async fn history(app: &App, args: &HistoryArgs) -> Result<()> {
     let answer = app.api.autoscale_decisions(&args.service).await?;
     if !is_table(app.format) {
         let value = json::of_message("ListDecisionsResponse", &answer);
@@ -136,7 +136,7 @@ async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
     Ok(app.terminal.print(&chart::bar_chart(&bars, 1.0, &caption(&bars, 20 * MINUTE)))?)
 }
 
-async fn explain(app: &App, args: &ExplainArgs) -> Result<(), Failure> {
+async fn explain(app: &App, args: &ExplainArgs) -> Result<()> {
     let answer = app.api.explain_autoscale(&args.service, args.last_change).await?;
     let value = json::of_message("ExplainAutoscaleResponse", &answer);
     let text = document(app.format, &value, || answer.sentences.join("\n") + "\n");

@@ -10,7 +10,7 @@ use skein_proto::v1::{BalanceAlgorithm, EndpointBalance, LoadCounts, PortBalance
 use crate::{
     app::App,
     completion,
-    failure::Failure,
+    failure::Result,
     watch::live::{self, RefreshTrigger},
 };
 
@@ -47,7 +47,7 @@ pub struct BalanceArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: BalanceArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: BalanceArgs) -> Result<()> {
     let fetch = || app.api.balance(&args.service, args.window, args.by_node);
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) && !args.repeat.watch {
         let ports = fetch().await?;

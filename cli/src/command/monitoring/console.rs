@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 
 use crate::{
     app::App,
-    failure::Failure,
+    failure::Result,
     masters::{DEFAULT_PORT, RetrySafety},
 };
 
@@ -46,7 +46,7 @@ pub struct ConsoleArgs {
 
 /// # Errors
 /// When the cluster is unreachable or the port is in use.
-pub async fn run(app: &App, args: ConsoleArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: ConsoleArgs) -> Result<()> {
     if let Some(url) = &args.link {
         return print_shared_link(app, url).await;
     }
@@ -78,7 +78,7 @@ pub async fn run(app: &App, args: ConsoleArgs) -> Result<(), Failure> {
     }
 }
 
-async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
+async fn listen(port: Option<u16>) -> Result<TcpListener> {
     let first = port.unwrap_or(PREFERRED_PORT);
     let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, first)).await {
         Err(error) if port.is_none() && error.kind() == io::ErrorKind::AddrInUse => {
@@ -105,7 +105,7 @@ fn open_browser(app: &App, link: String) {
     thread::spawn(move || command.status());
 }
 
-async fn print_shared_link(app: &App, url: &str) -> Result<(), Failure> {
+async fn print_shared_link(app: &App, url: &str) -> Result<()> {
     let origin = match url.trim_end_matches('/') {
         "" => configured_origin(app).await?,
         url if url.contains("://") => url.to_owned(),
@@ -118,7 +118,7 @@ async fn print_shared_link(app: &App, url: &str) -> Result<(), Failure> {
     Ok(app.terminal.print_line(&format!("{origin}/#code={}", created.await?.code))?)
 }
 
-async fn configured_origin(app: &App) -> Result<String, Failure> {
+async fn configured_origin(app: &App) -> Result<String> {
     let console = app.api.cluster_config().await?.config.and_then(|config| config.console);
     let Some(host) = console.map(|console| console.host).filter(|host| !host.is_empty()) else {
         return Err(usage!("console.host is not set: specify the console's address with --link URL"));

@@ -8,7 +8,7 @@ use crate::{
     app::App,
     command::note_if_unknown,
     completion,
-    failure::Failure,
+    failure::Result,
     watch::{EventsSubject, ResumableWatch, WatchUpdate},
 };
 
@@ -41,14 +41,14 @@ pub struct ClusterEventsArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: ClusterEventsArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: ClusterEventsArgs) -> Result<()> {
     if !args.watch {
         return app.print_list(&past_events(app, &args).await?);
     }
     app.until_stdout_closes(Box::pin(follow(app, &args))).await
 }
 
-async fn past_events(app: &App, args: &ClusterEventsArgs) -> Result<Vec<Event>, Failure> {
+async fn past_events(app: &App, args: &ClusterEventsArgs) -> Result<Vec<Event>> {
     let events = app.api.events(&args.subject, args.tail).await?;
     if events.is_empty() && args.subject != "cluster" {
         note_if_unknown(app, &args.subject, "skein events").await;
@@ -56,7 +56,7 @@ async fn past_events(app: &App, args: &ClusterEventsArgs) -> Result<Vec<Event>, 
     Ok(events)
 }
 
-async fn follow(app: &App, args: &ClusterEventsArgs) -> Result<(), Failure> {
+async fn follow(app: &App, args: &ClusterEventsArgs) -> Result<()> {
     let mut watch = ResumableWatch::new(&app.api.masters, EventsSubject { subject: args.subject.clone() });
     // The watch starts before the list is read, so that no event between the two is missed.
     let mut last = 0;
@@ -92,7 +92,7 @@ impl<'a> EventPrinter<'a> {
         Self { app, widths: Vec::new() }
     }
 
-    fn show(&mut self, event: Event) -> Result<(), Failure> {
+    fn show(&mut self, event: Event) -> Result<()> {
         let wide = self.app.format == OutputFormat::Wide;
         let line = match self.app.format {
             OutputFormat::Json => event.json().to_string() + "\n",

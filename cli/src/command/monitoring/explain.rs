@@ -9,7 +9,7 @@ use clap_complete::ArgValueCompleter;
 use skein_output::{document, json, table, text};
 use skein_proto::v1::{ExplainResponse, Strategy};
 
-use crate::{app::App, completion, failure::Failure};
+use crate::{app::App, completion, failure::Result};
 
 /// Explain scheduler decisions, connections between services, and the loss of a node
 #[derive(Debug, clap::Subcommand)]
@@ -39,7 +39,7 @@ pub struct ExplainInstanceArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: ExplainCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: ExplainCommand) -> Result<()> {
     let args = match command {
         ExplainCommand::Instance(args) => args,
         ExplainCommand::Connection(args) => return connection::run(app, args).await,

@@ -12,7 +12,7 @@ use skein_proto::{
     v1::{MetricCurve, QueryMetricsRequest, QueryMetricsResponse},
 };
 
-use crate::{app::App, failure::Failure, time_argument};
+use crate::{app::App, failure::Result, time_argument};
 
 const DEFAULT_RANGE: Duration = Duration::from_mins(15);
 
@@ -92,7 +92,7 @@ pub struct LsArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: MetricsCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: MetricsCommand) -> Result<()> {
     match command {
         MetricsCommand::Query(args) => query(app, &args).await,
         MetricsCommand::Ls(args) => {
@@ -104,7 +104,7 @@ pub async fn run(app: &App, command: MetricsCommand) -> Result<(), Failure> {
     }
 }
 
-fn request(args: &QueryArgs) -> Result<QueryMetricsRequest, Failure> {
+fn request(args: &QueryArgs) -> Result<QueryMetricsRequest> {
     // One reading of the clock, so that a relative range has its exact length.
     let now = SystemTime::now();
     let end = args.until.map(|until| until.resolve(now));
@@ -121,7 +121,7 @@ fn request(args: &QueryArgs) -> Result<QueryMetricsRequest, Failure> {
     })
 }
 
-async fn query(app: &App, args: &QueryArgs) -> Result<(), Failure> {
+async fn query(app: &App, args: &QueryArgs) -> Result<()> {
     let answer = app.api.query_metric_range(request(args)?).await?;
     for warning in &answer.warnings {
         app.terminal.print_stderr(&format!("warning: {}", text::printable(warning)));
@@ -157,7 +157,7 @@ async fn query(app: &App, args: &QueryArgs) -> Result<(), Failure> {
     }
 }
 
-async fn names_a_metric(app: &App, expression: &str) -> Result<bool, Failure> {
+async fn names_a_metric(app: &App, expression: &str) -> Result<bool> {
     let known = app.api.metric_names().await?;
     let mut words = expression.split(|c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c));
     Ok(words.any(|word| known.iter().any(|metric| metric.name == word)))

@@ -7,7 +7,7 @@ use skein_common::Timestamp;
 use skein_output::{Column, TableRow, column, name_and_json, text, wide};
 use skein_proto::v1::{Resources, SizeRecommendation};
 
-use crate::{app::App, completion, failure::Failure};
+use crate::{app::App, completion, failure::Result};
 
 /// Show the declared, used and recommended CPU and memory of each service
 ///
@@ -28,7 +28,7 @@ struct SizeRow(SizeRecommendation);
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: RecommendArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: RecommendArgs) -> Result<()> {
     let stack = args.stack.unwrap_or_default();
     let found = app.api.recommendations(&stack).await?;
     if found.services.is_empty() && !stack.is_empty() {

@@ -16,7 +16,7 @@ use skein_compose::input::encoding;
 use skein_output::{OutputFormat, document};
 use skein_simulate::TextFile;
 
-use crate::{failure::Failure, files, terminal::Terminal};
+use crate::{failure::Result, files, terminal::Terminal};
 
 /// Ten million rows with a time and a number take 300 MB.
 const MAX_BYTES: u64 = 1 << 30;
@@ -32,7 +32,7 @@ pub enum SimulateCommand {
 
 /// # Errors
 /// When a file cannot be read or contains invalid data, or standard output is closed.
-pub fn run(terminal: &Terminal, format: OutputFormat, command: &SimulateCommand) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, format: OutputFormat, command: &SimulateCommand) -> Result<()> {
     match command {
         SimulateCommand::Placement(args) => placement::run(terminal, format, args),
         SimulateCommand::Autoscale(args) => autoscale::run(terminal, format, args),
@@ -49,7 +49,7 @@ struct InputFile {
 
 impl InputFile {
     /// Reads text in any supported encoding, which may be compressed with gzip.
-    fn read(path: &Path) -> Result<Self, Failure> {
+    fn read(path: &Path) -> Result<Self> {
         let name = path.display().to_string();
         let bytes =
             files::read(path, MAX_BYTES).and_then(decompress).map_err(|error| usage!("{name}: {error}"))?;
@@ -74,11 +74,6 @@ fn decompress(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
     Ok(plain)
 }
 
-fn print(
-    terminal: &Terminal,
-    format: OutputFormat,
-    figures: &serde_json::Value,
-    table: &str,
-) -> Result<(), Failure> {
+fn print(terminal: &Terminal, format: OutputFormat, figures: &serde_json::Value, table: &str) -> Result<()> {
     Ok(terminal.print(&document(format, figures, || table.to_owned()))?)
 }

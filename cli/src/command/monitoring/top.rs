@@ -13,7 +13,7 @@ use skein_output::{OutputFormat, TableRow, chart, text};
 use crate::{
     app::App,
     completion,
-    failure::Failure,
+    failure::Result,
     watch::live::{self, RefreshTrigger},
 };
 
@@ -99,7 +99,7 @@ pub struct RefreshArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: TopArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: TopArgs) -> Result<()> {
     match args.what {
         Some(TopCommand::Nodes(args)) => repeat(app, &args.repeat, || node::fetch(app)).await,
         Some(TopCommand::Services(args)) => repeat(app, &args.repeat, || service::fetch(app)).await,
@@ -110,16 +110,16 @@ pub async fn run(app: &App, args: TopArgs) -> Result<(), Failure> {
     }
 }
 
-async fn repeat<T, F, Fut>(app: &App, repeat: &RefreshArgs, fetch: F) -> Result<(), Failure>
+async fn repeat<T, F, Fut>(app: &App, repeat: &RefreshArgs, fetch: F) -> Result<()>
 where
     T: TableRow,
     F: Fn() -> Fut,
-    Fut: Future<Output = Result<Vec<T>, Failure>>,
+    Fut: Future<Output = Result<Vec<T>>>,
 {
     live::list(app, repeat.watch, RefreshTrigger::Every(repeat.interval), fetch).await
 }
 
-async fn all(app: &App) -> Result<(), Failure> {
+async fn all(app: &App) -> Result<()> {
     let (nodes, services) = (node::fetch(app).await?, service::fetch(app).await?);
     let instances = instance::fetch(app, "").await?;
     if app.format == OutputFormat::Json {

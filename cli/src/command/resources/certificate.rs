@@ -11,7 +11,7 @@ use skein_proto::v1::{Certificate, CertificateState};
 
 use crate::{
     app::App,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
     progress::{WaitArgs, poll::Poller},
     watch::live::{self, RefreshTrigger},
 };
@@ -59,7 +59,7 @@ pub struct RenewArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: CertificateCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: CertificateCommand) -> Result<()> {
     match command {
         CertificateCommand::Ls(LsArgs { host, watch }) => {
             live::list(app, watch, RefreshTrigger::Every(POLL_EVERY * 4), || async {
@@ -103,7 +103,7 @@ pub async fn wait_for_orders(
     app: &App,
     hosts: &BTreeSet<&str>,
     timeout: Duration,
-) -> Result<Vec<Certificate>, Failure> {
+) -> Result<Vec<Certificate>> {
     let (poller, mut announced) = (Poller::start(POLL_EVERY, timeout), BTreeSet::new());
     loop {
         let mut certificates = app.api.certificates().await?;

@@ -15,7 +15,7 @@ use crate::{
     app::App,
     command::{each, parse_labels},
     completion,
-    failure::Failure,
+    failure::Result,
     files,
 };
 
@@ -79,7 +79,7 @@ pub struct RmArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: ConfigCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Ls(LsArgs {}) => {
             let mut configs = app.api.configs().await?;
@@ -111,7 +111,7 @@ fn name(config: &Config) -> &str {
     config.spec.as_ref().map_or("", |spec| spec.name.as_str())
 }
 
-async fn create(app: &App, args: CreateArgs) -> Result<(), Failure> {
+async fn create(app: &App, args: CreateArgs) -> Result<()> {
     let file = args.file.display();
     let content = files::read_argument(&app.folder, &args.file, MAX_CONFIG_BYTES as u64);
     let content = content.map_err(|error| usage!("{file}: {error}"))?;

@@ -5,7 +5,7 @@ use skein_common::{image::with_tag, service::image_reference_error};
 use skein_output::image::version;
 use skein_proto::v1::Image;
 
-use crate::{app::App, command::each, completion, failure::Failure, images::push::push};
+use crate::{app::App, command::each, completion, failure::Result, images::push::push};
 
 /// Manage images that are stored in the cluster instead of a registry
 #[derive(Debug, clap::Subcommand)]
@@ -66,7 +66,7 @@ fn parse_name(text: &str) -> Result<String, String> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: ImageCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: ImageCommand) -> Result<()> {
     match command {
         ImageCommand::Push(args) => {
             for name in &args.images {
@@ -96,7 +96,7 @@ pub async fn run(app: &App, command: ImageCommand) -> Result<(), Failure> {
 }
 
 /// The references that an argument stands for.
-fn select(known: &[Image], wanted: &str) -> Result<Vec<String>, Failure> {
+fn select(known: &[Image], wanted: &str) -> Result<Vec<String>> {
     let matches = |image: &&Image| {
         image.name == with_tag(wanted) || image.reference == wanted || version(image) == wanted
     };

@@ -6,7 +6,7 @@ use clap_complete::ArgValueCompleter;
 use skein_common::cluster::NetworkMode;
 use skein_proto::v1::Network;
 
-use crate::{app::App, command::each, completion, failure::Failure};
+use crate::{app::App, command::each, completion, failure::Result};
 
 /// Manage networks
 #[derive(Debug, clap::Subcommand)]
@@ -54,7 +54,7 @@ pub struct CreateArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: NetworkCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: NetworkCommand) -> Result<()> {
     match command {
         NetworkCommand::Ls => {
             note_mode(app).await?;
@@ -85,7 +85,7 @@ pub async fn run(app: &App, command: NetworkCommand) -> Result<(), Failure> {
     }
 }
 
-async fn note_mode(app: &App) -> Result<(), Failure> {
+async fn note_mode(app: &App) -> Result<()> {
     let mode = app.api.network_mode().await?;
     if mode != NetworkMode::Routed {
         app.terminal.note(&format!(

@@ -11,7 +11,7 @@ use crate::{
     app::App,
     command::{each, parse_labels},
     completion,
-    failure::Failure,
+    failure::Result,
     files,
     terminal::mode::ModeGuard,
 };
@@ -62,7 +62,7 @@ pub struct RmArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: SecretCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: SecretCommand) -> Result<()> {
     match command {
         SecretCommand::Ls(LsArgs {}) => app.print_list(&app.api.secrets().await?),
         SecretCommand::Set(args) => set(app, args).await,
@@ -75,7 +75,7 @@ pub async fn run(app: &App, command: SecretCommand) -> Result<(), Failure> {
     }
 }
 
-async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
+async fn set(app: &App, args: SetArgs) -> Result<()> {
     let what = format!("value for {}", args.name);
     let content = read_secret_input(app, &args.file, &what, MAX_SECRET_BYTES as u64).await?;
     if content.is_empty() {
@@ -102,7 +102,7 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
 ///
 /// # Errors
 /// When the file cannot be read, or is larger than `limit`.
-pub async fn read_secret_input(app: &App, file: &Path, what: &str, limit: u64) -> Result<Vec<u8>, Failure> {
+pub async fn read_secret_input(app: &App, file: &Path, what: &str, limit: u64) -> Result<Vec<u8>> {
     let wrong = |error: &dyn std::fmt::Display| usage!("{}: {error}", file.display());
     let is_standard_input = file == Path::new("-");
     let hidden =

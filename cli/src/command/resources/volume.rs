@@ -21,7 +21,12 @@ use skein_proto::v1::{
 };
 
 use self::{forget::ForgetArgs, prune::PruneArgs, relocate::MoveArgs, restore::RestoreArgs};
-use crate::{app::App, completion, failure::Failure, terminal::meter::ProgressMeter};
+use crate::{
+    app::App,
+    completion,
+    failure::{Failure, Result},
+    terminal::meter::ProgressMeter,
+};
 
 /// How long a deployment waits for the list of backups.
 const LISTED_WITHIN: Duration = Duration::from_secs(10);
@@ -184,7 +189,7 @@ pub struct VerifyArgs {}
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: VolumeSubcommand) -> Result<()> {
     match command {
         VolumeSubcommand::Ls(args) => list(app, args.node.as_deref()).await,
         VolumeSubcommand::Inspect(args) => app.print_one(&find(app, &args.volume).await?),
@@ -245,7 +250,7 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
     }
 }
 
-async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
+async fn list(app: &App, node: Option<&str>) -> Result<()> {
     let mut listed = app.api.volumes().await?;
     listed.volumes.retain(|volume| node.is_none_or(|node| volume.node == node));
     listed.host_paths.retain(|path| node.is_none_or(|node| path.node == node));
@@ -280,7 +285,7 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn find(app: &App, args: &VolumeArgs) -> Result<Volume, Failure> {
+async fn find(app: &App, args: &VolumeArgs) -> Result<Volume> {
     let listed = app.api.volumes().await?.volumes;
     let is_there = |volume: &&Volume| args.node.as_ref().is_none_or(|node| volume.node == *node);
     let mut found: Vec<_> = listed.iter().filter(is_there).filter(|one| one.name == args.name).collect();
@@ -301,7 +306,7 @@ async fn find(app: &App, args: &VolumeArgs) -> Result<Volume, Failure> {
     }
 }
 
-async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
+async fn copy(app: &App, args: CopyArgs) -> Result<()> {
     let Volume { name, node, .. } = find(app, &args.volume).await?;
     let to_node = args.to.unwrap_or_else(|| node.clone());
     let look = format!("skein volume ls --node {to_node}");
@@ -333,7 +338,7 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
     Err(ended_early(&format!("{look}; if the volume is missing, retry the command")))
 }
 
-pub async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<(), Failure> {
+pub async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<()> {
     let mut answers = app.api.back_up_volumes(target, fresh_start).await?;
     app.on_interrupt(format!("the backup continues in the background; next: skein volume backups {target}"));
     let (mut meter, mut failures, mut count) = (ProgressMeter::new(&app.terminal), Vec::new(), 0);
@@ -368,7 +373,7 @@ pub async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<(), F
     }
 }
 
-async fn list_backups(app: &App, args: &BackupsArgs) -> Result<(), Failure> {
+async fn list_backups(app: &App, args: &BackupsArgs) -> Result<()> {
     // Scripts expect only backups.
     let is_table = matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && !app.terminal.quiet;
     let (target, all_clusters, with_copies) = (args.target.clone(), args.all_clusters, is_table || args.all);
@@ -413,7 +418,7 @@ fn warn(app: &App, warnings: &[String]) {
     warnings.iter().for_each(|text| app.terminal.print_stderr(&format!("warning: {text}")));
 }
 
-async fn verify(app: &App) -> Result<(), Failure> {
+async fn verify(app: &App) -> Result<()> {
     let mut answers = app.api.verify_volume_backups().await?;
     app.on_interrupt("the verification continues in the background; next: skein volume tasks".to_owned());
     let mut meter = ProgressMeter::new(&app.terminal);

@@ -19,7 +19,7 @@ use skein_output::{
 use crate::{
     app::App,
     connection::is_socket,
-    failure::Failure,
+    failure::{Failure, Result},
     host::{
         checks::{self, MachineRoles},
         name_check,
@@ -44,7 +44,7 @@ pub struct DoctorArgs {}
 
 /// # Errors
 /// When a check fails.
-pub async fn run(app: &App) -> Result<(), Failure> {
+pub async fn run(app: &App) -> Result<()> {
     let is_text = matches!(app.format, OutputFormat::Table | OutputFormat::Wide);
     let print = |results: &[CheckResult]| {
         let is_shown = |result: &&CheckResult| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_proto::v1::{CreateTokenRequest, TokenKind};
 
 use crate::{
-    failure::Failure,
+    failure::Result,
     host::{
         address,
         checks::MachineRoles,
@@ -41,7 +41,7 @@ pub struct InitArgs {
 
 /// # Errors
 /// When a check fails, or the machine is not ready in time.
-pub async fn run(terminal: &Terminal, timeout: Duration, args: &InitArgs) -> Result<(), Failure> {
+pub async fn run(terminal: &Terminal, timeout: Duration, args: &InitArgs) -> Result<()> {
     let InitArgs { machine: args, network_mode, ranges, source } = args;
     let source = source.restore_from.is_some().then_some(source);
     let mut host = Installation::lock()?;

@@ -19,7 +19,7 @@ use tonic::Code;
 use crate::{
     api::ApiClient,
     connection::{ClientCredentials, MasterProblem},
-    failure::Failure,
+    failure::{Failure, Result},
     host::{
         address,
         checks::{self, MachineRoles},
@@ -62,7 +62,7 @@ pub struct JoinArgs {
 
 /// # Errors
 /// When the cluster rejects the machine, a check fails, or the machine is not ready in time.
-pub async fn run(terminal: &Terminal, timeout: Duration, args: &JoinArgs) -> Result<(), Failure> {
+pub async fn run(terminal: &Terminal, timeout: Duration, args: &JoinArgs) -> Result<()> {
     let (token, pin, masters) = parse(&args.token)?;
     let (behind_nat, node) = (args.behind_nat, &args.node);
     let (args, target) = (&args.machine, format!("{token}@{}", masters.join(",")));
@@ -129,7 +129,7 @@ pub async fn run(terminal: &Terminal, timeout: Duration, args: &JoinArgs) -> Res
     Ok(())
 }
 
-fn own_address(terminal: &Terminal, given: Option<String>, masters: &[String]) -> Result<String, Failure> {
+fn own_address(terminal: &Terminal, given: Option<String>, masters: &[String]) -> Result<String> {
     let routed = || masters.iter().find_map(|master| address::toward(master));
     let address = given.or_else(routed).map_or_else(|| address::choose(terminal), Ok)?;
     if address::is_loopback(&address)
@@ -142,7 +142,7 @@ fn own_address(terminal: &Terminal, given: Option<String>, masters: &[String]) -
     Ok(address)
 }
 
-fn parse(text: &str) -> Result<(TokenText, Digest, Vec<String>), Failure> {
+fn parse(text: &str) -> Result<(TokenText, Digest, Vec<String>)> {
     let invalid = |cause: &str| usage!("{cause}\n{NEW_TOKEN}");
     let (token, masters) = text
         .trim()

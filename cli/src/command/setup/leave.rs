@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::{
     app::App,
-    failure::Failure,
+    failure::{Failure, Result},
     host::{
         address,
         docker::DockerEndpoint,
@@ -53,7 +53,7 @@ enum MasterStanding {
 
 /// # Errors
 /// When leaving would harm the cluster and is not forced, or a step fails.
-pub async fn run(mut app: App, args: &LeaveArgs) -> Result<(), Failure> {
+pub async fn run(mut app: App, args: &LeaveArgs) -> Result<()> {
     let mut host = Installation::lock()?;
     let was_member = host.has_master() || host.has_node();
     let mut standing = MasterStanding::NotMember;
@@ -107,7 +107,7 @@ async fn master_standing(app: &App) -> MasterStanding {
 }
 
 /// The names of the other voters, and whether each responds.
-async fn other_voters(app: &App) -> Result<Vec<(String, bool)>, Failure> {
+async fn other_voters(app: &App) -> Result<Vec<(String, bool)>> {
     let status = app.api.status().await?;
     let others = status
         .members
@@ -221,7 +221,7 @@ async fn leave_as_node(
     node: Option<Node>,
     standing: MasterStanding,
     args: &LeaveArgs,
-) -> Result<(), Failure> {
+) -> Result<()> {
     if let Some(node) = node.as_ref().filter(|node| !args.force && node.liveness() == Liveness::Ready) {
         leaving::require_other_entry_node(app, name(node)).await?;
         match app.api.leave_traffic(&node.id).await {
@@ -265,7 +265,7 @@ async fn leave_as_master(
     host: &Installation,
     standing: MasterStanding,
     force: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let name = host.master.settings.get("name").unwrap_or_default();
     let is_removed =
         standing == MasterStanding::Member && tolerate(app, force, app.api.remove_master(name).await)?;
@@ -288,7 +288,7 @@ async fn leave_as_master(
 }
 
 /// Returns whether the step succeeded. With `force`, a failure is only a warning.
-fn tolerate<T>(app: &App, force: bool, result: Result<T, Failure>) -> Result<bool, Failure> {
+fn tolerate<T>(app: &App, force: bool, result: Result<T>) -> Result<bool> {
     match result {
         Err(failure) if force => {
             app.terminal.print_stderr(&format!("warning: {failure}"));

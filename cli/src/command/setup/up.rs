@@ -24,7 +24,7 @@ use skein_proto::v1::Liveness;
 use crate::{
     api::ApiClient,
     connection::ClientCredentials,
-    failure::Failure,
+    failure::{Failure, Result},
     host::{checks, ranges::RangeArgs, unit::Installation},
     masters::FailoverClient,
     progress::poll::Poller,
@@ -111,7 +111,7 @@ impl Daemon<'_> {
         Pid::from_raw(pid).filter(|_| is_ours)
     }
 
-    fn start(&self, arguments: &[String]) -> Result<(), Failure> {
+    fn start(&self, arguments: &[String]) -> Result<()> {
         let path = binaries::find(self.program)?;
         let failed = |error: &io::Error| failed!("{}: {error}", path.display());
         let log = OpenOptions::new().create(true).append(true).open(self.log_file());
@@ -135,7 +135,7 @@ impl Daemon<'_> {
         log.lines().last().unwrap_or("the process exited without logging a message").to_owned()
     }
 
-    async fn stop(&self) -> Result<bool, Failure> {
+    async fn stop(&self) -> Result<bool> {
         let Some(pid) = self.running() else { return Ok(false) };
         let failed = |reason: &str| failed!("{} did not stop: {reason}", self.program);
         kill_process(pid, Signal::TERM).map_err(|error| failed(&error.to_string()))?;
@@ -150,7 +150,7 @@ impl Daemon<'_> {
     }
 }
 
-fn folder(given: Option<&PathBuf>, environment: &BTreeMap<String, String>) -> Result<PathBuf, Failure> {
+fn folder(given: Option<&PathBuf>, environment: &BTreeMap<String, String>) -> Result<PathBuf> {
     let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
     let folder = given
@@ -165,7 +165,7 @@ fn in_folder(folder: &Path, error: &io::Error) -> Failure {
 }
 
 /// Creates the data directory, readable only by this user, and locks it so that the daemons are not started twice.
-fn lock(folder: &Path) -> Result<File, Failure> {
+fn lock(folder: &Path) -> Result<File> {
     let create = || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         File::create(folder.join("lock"))
@@ -181,7 +181,7 @@ fn lock(folder: &Path) -> Result<File, Failure> {
 
 /// Returns this machine's address from the arguments, or otherwise from the previous run. `is_fixed` means that other
 /// machines already know the address.
-fn own_address(args: &UpArgs, folder: &Path, is_fixed: bool) -> Result<SocketAddr, Failure> {
+fn own_address(args: &UpArgs, folder: &Path, is_fixed: bool) -> Result<SocketAddr> {
     let file = folder.join("address");
     let known: Option<SocketAddr> = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
     let ip = args.address.or(known.map(|known| known.ip())).unwrap_or(Ipv4Addr::LOCALHOST.into());
@@ -206,7 +206,7 @@ enum MachineRole {
     Node,
 }
 
-fn role(joins: bool, folder: &Path) -> Result<MachineRole, Failure> {
+fn role(joins: bool, folder: &Path) -> Result<MachineRole> {
     let has_master = folder.join("master").exists();
     let joining = folder.join(JOINING);
     match (joins, has_master) {
@@ -231,7 +231,7 @@ async fn check_machine(
     terminal: &Terminal,
     environment: &BTreeMap<String, String>,
     folder: &Path,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let mut host = Installation::unpackaged(environment)?;
     host.agent.settings.set("data-dir", folder.join("agent").display().to_string());
     let results = checks::unpackaged(&host).await.unwrap_or_else(|docker| vec![docker]);
@@ -247,11 +247,7 @@ async fn check_machine(
 ///
 /// # Errors
 /// When the master or the agent fails to start, or the node is not ready in time.
-pub async fn up(
-    terminal: &Terminal,
-    environment: &BTreeMap<String, String>,
-    args: &UpArgs,
-) -> Result<(), Failure> {
+pub async fn up(terminal: &Terminal, environment: &BTreeMap<String, String>, args: &UpArgs) -> Result<()> {
     let folder = folder(args.data_dir.as_ref(), environment)?;
     let _lock = lock(&folder)?;
     let role = role(args.join.is_some(), &folder)?;
@@ -320,7 +316,7 @@ fn local_api(address: &str) -> ApiClient {
 }
 
 /// Gives a new cluster address ranges that this machine does not use, before its agent routes them.
-async fn settle_ranges(api: &ApiClient, master: &Daemon<'_>, terminal: &Terminal) -> Result<(), Failure> {
+async fn settle_ranges(api: &ApiClient, master: &Daemon<'_>, terminal: &Terminal) -> Result<()> {
     let ranges = RangeArgs::default().choose().map_err(|_| {
         usage!("found no free private address range\nnext: skein down, then install the package and choose ranges with skein init")
     })?;
@@ -329,7 +325,7 @@ async fn settle_ranges(api: &ApiClient, master: &Daemon<'_>, terminal: &Terminal
 }
 
 /// Waits until the daemons are ready. One that has exited is reported immediately.
-async fn wait(daemons: &[&Daemon<'_>], is_ready: impl AsyncFn() -> bool) -> Result<(), Failure> {
+async fn wait(daemons: &[&Daemon<'_>], is_ready: impl AsyncFn() -> bool) -> Result<()> {
     let poller = Poller::start(LOOK_EVERY, READY_WITHIN);
     loop {
         if let Some(ended) = daemons.iter().find(|daemon| daemon.running().is_none()) {
@@ -390,7 +386,7 @@ pub async fn down(
     terminal: &Terminal,
     environment: &BTreeMap<String, String>,
     args: &DownArgs,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let folder = folder(args.data_dir.as_ref(), environment)?;
     let mut stopped = false;
     for program in [AGENT, MASTER] {

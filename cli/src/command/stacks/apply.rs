@@ -29,8 +29,13 @@ pub use self::{
     rehearsal::rehearse,
 };
 use crate::{
-    app::App, command::monitoring::explain::availability, completion, compose_files, failure::Failure,
-    images, progress::deployment, transfer,
+    app::App,
+    command::monitoring::explain::availability,
+    completion, compose_files,
+    failure::{Failure, Result},
+    images,
+    progress::deployment,
+    transfer,
 };
 
 /// Deploy a stack as stack deploy does, with an optional name
@@ -67,7 +72,7 @@ pub struct ApplyStackArgs {
 
 /// # Errors
 /// When the file is invalid, the cluster rejects it, or the services do not become ready in time.
-pub async fn run(app: &App, args: ApplyStackArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: ApplyStackArgs) -> Result<()> {
     Box::pin(deploy(app, &args.file, args.name.as_deref(), &args.options)).await
 }
 
@@ -78,7 +83,7 @@ pub async fn deploy(
     files: &[PathBuf],
     stack: Option<&str>,
     options: &DeploymentOptions,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let mut stack =
         Box::pin(compose_files::read_in_deployed_dialect(app, files, stack, &options.profiles)).await?;
     let preparation = PreparationOptions {
@@ -108,7 +113,7 @@ pub(super) async fn start(
     known: &[Service],
     options: &DeploymentOptions,
     renewal: Option<v1::RenewalOptions>,
-) -> Result<Option<Deployment>, Failure> {
+) -> Result<Option<Deployment>> {
     if !options.dry_run {
         https::agree_to_terms(app, stack, options.acme_agree).await?;
     }
@@ -186,17 +191,13 @@ pub(super) async fn wait(
     stack: &Stack,
     started: &Deployment,
     options: &DeploymentOptions,
-) -> Result<(), Failure> {
+) -> Result<()> {
     deployment::wait(app, started, &options.wait).await?;
     check_result(app, stack, options).await
 }
 
 /// Checks the files and the certificates of services that are ready.
-pub(super) async fn check_result(
-    app: &App,
-    stack: &Stack,
-    options: &DeploymentOptions,
-) -> Result<(), Failure> {
+pub(super) async fn check_result(app: &App, stack: &Stack, options: &DeploymentOptions) -> Result<()> {
     if !options.wait.detach {
         Box::pin(transfer::check_source_files(app, stack)).await?;
     }
@@ -209,7 +210,7 @@ fn print_changes(
     services: &[Service],
     known: &[Service],
     is_dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     deployment::print_file_changes(app, started, is_dry_run)?;
     let services: HashMap<_, _> = services.iter().map(|service| (name(service), service)).collect();
     for deployed in &started.services {
@@ -232,7 +233,7 @@ async fn prepare_images(
     stack: &mut Stack,
     known: &[Service],
     options: &DeploymentOptions,
-) -> Result<(), Failure> {
+) -> Result<()> {
     if options.build && stack.services.iter().all(|service| service.build.is_none()) {
         app.terminal.note("--build has no effect: no service has a build section");
     }

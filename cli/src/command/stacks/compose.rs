@@ -37,7 +37,7 @@ use super::stack::history;
 use crate::{
     app::App,
     command::resources::volume::stack as data,
-    failure::Failure,
+    failure::{Failure, Result},
     migrate::{self, CommandEffect},
     project::{Project, ProjectArgs},
 };
@@ -197,13 +197,13 @@ impl ComposeCommand {
     }
 }
 
-fn find(app: &App, selection: &ProjectArgs, effect: CommandEffect) -> Result<Project, Failure> {
+fn find(app: &App, selection: &ProjectArgs, effect: CommandEffect) -> Result<Project> {
     let mut project = Project::find(app, selection)?;
     project.allows_unset_content = effect != CommandEffect::Deploys;
     Ok(project)
 }
 
-async fn down(app: &App, project: &Project, mut args: lifecycle::DownArgs) -> Result<(), Failure> {
+async fn down(app: &App, project: &Project, mut args: lifecycle::DownArgs) -> Result<()> {
     args.remove_orphans |= orphans::are_removed_by_default(app, project);
     Box::pin(lifecycle::down(app, project, &args)).await
 }
@@ -213,7 +213,7 @@ async fn cp(
     selection: &ProjectArgs,
     mut project: Project,
     args: &containers::CpArgs,
-) -> Result<(), Failure> {
+) -> Result<()> {
     if let Some(key) = args.service(app)
         && Box::pin(first_copy::is_needed(app, &project, key)).await?
     {
@@ -227,7 +227,7 @@ async fn cp(
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: ComposeArgs) -> Result<()> {
     let ComposeArgs { project: selection, command, dry_run, version, parallel, .. } = args;
     app.parallel_builds.set(parallel);
     let command = match command {
@@ -250,7 +250,7 @@ async fn run_command(
     selection: &ProjectArgs,
     command: ComposeCommand,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let effect = command.effect();
     let project = async || Box::pin(migrate::settle(app, find(app, selection, effect)?, effect)).await;
     if let Some((action, keys)) = command.skipped_by_dry_run().filter(|_| dry_run) {

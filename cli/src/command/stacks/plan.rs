@@ -21,7 +21,7 @@ use crate::{
     app::App,
     completion, compose_files,
     difference::Difference,
-    failure::Failure,
+    failure::{Failure, Result},
     images::{self, ResolveArgs},
     transfer,
 };
@@ -63,13 +63,13 @@ pub struct PlanArgs {
 
 /// # Errors
 /// `Changes` when something would change, `NoPlan` when the plan could not be computed.
-pub async fn run(app: &App, args: PlanArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: PlanArgs) -> Result<()> {
     let plan = Box::pin(plan(app, &args)).await.map_err(|failure| Failure::NoPlan(Box::new(failure)))?;
     show(app, &args, &plan)?;
     if plan.steps.iter().all(|step| step.action == PlanAction::Keep) { Ok(()) } else { Err(Failure::Changes) }
 }
 
-async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
+async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan> {
     let mut stack = Box::pin(compose_files::read_in_deployed_dialect(
         app,
         &args.file,
@@ -111,7 +111,7 @@ async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
     Ok(StackPlan { steps, etag: response.plan_etag })
 }
 
-fn show(app: &App, args: &PlanArgs, plan: &StackPlan) -> Result<(), Failure> {
+fn show(app: &App, args: &PlanArgs, plan: &StackPlan) -> Result<()> {
     let text = match app.format {
         OutputFormat::Json | OutputFormat::Yaml => {
             let steps: Vec<Value> = plan.steps.iter().map(|step| to_json(step, &plan.etag)).collect();

@@ -21,7 +21,7 @@ use crate::{
     app::App,
     command::containers::logs,
     completion, compose_files, docker_compat,
-    failure::Failure,
+    failure::{Failure, Result},
     names::NameKind,
     progress::WaitArgs,
     watch::live::{self, RefreshTrigger},
@@ -143,7 +143,7 @@ pub struct RmArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: StackCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: StackCommand) -> Result<()> {
     match command {
         StackCommand::Deploy(args) => {
             args.ignored.report_ignored(&app.terminal);
@@ -182,7 +182,7 @@ pub async fn run(app: &App, command: StackCommand) -> Result<(), Failure> {
     }
 }
 
-fn config(app: &App, args: &ConfigArgs) -> Result<(), Failure> {
+fn config(app: &App, args: &ConfigArgs) -> Result<()> {
     let document =
         compose_files::read(app, &args.compose_file, args.name.as_deref(), &args.profiles)?.document();
     let text = match app.format {
@@ -192,7 +192,7 @@ fn config(app: &App, args: &ConfigArgs) -> Result<(), Failure> {
     Ok(app.terminal.print(&text)?)
 }
 
-async fn services(app: &App, stack: &str) -> Result<Vec<Service>, Failure> {
+async fn services(app: &App, stack: &str) -> Result<Vec<Service>> {
     let mut found = app.api.services(&[(STACK_LABEL, stack)]).await?;
     // Runs belong to the job whose schedule created them, and are removed with it.
     found.retain(|service| !is_run(service));
@@ -202,7 +202,7 @@ async fn services(app: &App, stack: &str) -> Result<Vec<Service>, Failure> {
     Ok(found)
 }
 
-async fn instances(app: &App, stack: &str) -> Result<Vec<Instance>, Failure> {
+async fn instances(app: &App, stack: &str) -> Result<Vec<Instance>> {
     let mut found = Vec::new();
     for service in services(app, stack).await? {
         found.extend(app.api.instances(&service.id, "").await?);
@@ -211,7 +211,7 @@ async fn instances(app: &App, stack: &str) -> Result<Vec<Instance>, Failure> {
     Ok(found)
 }
 
-async fn remove(app: &App, args: &RmArgs) -> Result<(), Failure> {
+async fn remove(app: &App, args: &RmArgs) -> Result<()> {
     // A mistyped name fails the command before it removes any stack.
     for stack in &args.names {
         services(app, stack).await?;

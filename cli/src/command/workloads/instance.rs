@@ -8,7 +8,7 @@ use skein_proto::v1::Instance;
 use crate::{
     app::App,
     completion,
-    failure::Failure,
+    failure::Result,
     names::NameKind,
     progress::{self, WaitArgs, WaitGoal},
     watch::live::{self, RefreshTrigger},
@@ -91,7 +91,7 @@ pub struct RestartArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: InstanceCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: InstanceCommand) -> Result<()> {
     match command {
         InstanceCommand::Ls(args) => {
             live::list(app, args.watch, RefreshTrigger::Instances, || async {
@@ -115,7 +115,7 @@ pub async fn run(app: &App, command: InstanceCommand) -> Result<(), Failure> {
     }
 }
 
-async fn find(app: &App, reference: &str) -> Result<Instance, Failure> {
+async fn find(app: &App, reference: &str) -> Result<Instance> {
     match app.api.instance(reference).await {
         Err(failure) if failure.is_not_found() => {
             Err(crate::command::not_found(app, NameKind::Instance, reference).await)

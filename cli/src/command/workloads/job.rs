@@ -15,7 +15,7 @@ use crate::{
     app::App,
     command::each,
     completion,
-    failure::Failure,
+    failure::Result,
     progress::{self, WaitArgs, WaitGoal},
     watch::live::{self, RefreshTrigger},
 };
@@ -102,7 +102,7 @@ pub struct ResumeArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: JobCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: JobCommand) -> Result<()> {
     match command {
         JobCommand::Ls(args) => live::list(app, args.watch, RefreshTrigger::Services, || list(app)).await,
         JobCommand::Run(args) => run_now(app, &args).await,
@@ -114,7 +114,7 @@ pub async fn run(app: &App, command: JobCommand) -> Result<(), Failure> {
     }
 }
 
-async fn list(app: &App) -> Result<Vec<JobRow>, Failure> {
+async fn list(app: &App) -> Result<Vec<JobRow>> {
     let all = app.api.services(&[]).await?;
     let (runs, others): (Vec<_>, Vec<_>) = all.into_iter().partition(is_run);
     let jobs = others.into_iter().filter(|service| service.job.is_some() || service.schedule.is_some());
@@ -128,13 +128,13 @@ async fn list(app: &App) -> Result<Vec<JobRow>, Failure> {
     Ok(jobs)
 }
 
-async fn run_now(app: &App, args: &RunArgs) -> Result<(), Failure> {
+async fn run_now(app: &App, args: &RunArgs) -> Result<()> {
     let run = app.api.run_job(&args.job, args.accept_storage_change).await?;
     app.print_done(&run, &format!("{} started", name(&run)))?;
     progress::wait(app, vec![WaitGoal::running(&run)], &args.wait).await
 }
 
-async fn history(app: &App, job: &str) -> Result<Vec<JobRunRow>, Failure> {
+async fn history(app: &App, job: &str) -> Result<Vec<JobRunRow>> {
     let job = app.api.service(job).await?;
     let mut runs = app.api.runs(&job.id).await?;
     // A job without a schedule has a single run, which is the job itself.
@@ -145,7 +145,7 @@ async fn history(app: &App, job: &str) -> Result<Vec<JobRunRow>, Failure> {
     Ok(runs.into_iter().map(JobRunRow).collect())
 }
 
-async fn control(app: &App, jobs: &[String], control: ScheduleControl, what: &str) -> Result<(), Failure> {
+async fn control(app: &App, jobs: &[String], control: ScheduleControl, what: &str) -> Result<()> {
     each(app, jobs, |job| async move {
         let service = app.api.control_schedule(&job, control).await?;
         app.print_done(&service, &format!("{} {what}", name(&service)))

@@ -14,7 +14,7 @@ use crate::{
     app::App,
     command::each,
     completion,
-    failure::Failure,
+    failure::Result,
     progress::{self, WaitArgs, WaitGoal},
     watch::live::{self, RefreshTrigger},
 };
@@ -144,7 +144,7 @@ pub fn parse_scale(text: &str) -> Result<(String, u32), String> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: ServiceCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: ServiceCommand) -> Result<()> {
     match command {
         ServiceCommand::Ls(args) => {
             let labels: Vec<(&str, &str)> =
@@ -190,7 +190,7 @@ pub async fn run(app: &App, command: ServiceCommand) -> Result<(), Failure> {
     }
 }
 
-async fn ps(app: &App, args: &PsArgs) -> Result<(), Failure> {
+async fn ps(app: &App, args: &PsArgs) -> Result<()> {
     live::list(app, args.watch, RefreshTrigger::Instances, || async {
         let mut found = Vec::new();
         for service in &args.services {
@@ -221,7 +221,7 @@ pub fn sort(instances: &mut [Instance]) {
     });
 }
 
-async fn scale(app: &App, args: &ScaleArgs) -> Result<(), Failure> {
+async fn scale(app: &App, args: &ScaleArgs) -> Result<()> {
     let names: Vec<String> = args.services.iter().map(|(name, _)| name.clone()).collect();
     let scaled = each(app, &names, |wanted| async move {
         let replicas =

@@ -21,7 +21,7 @@ use skein_proto::v1::{Liveness, MoveDataRequest, Service, StopStackRequest};
 use super::{HomeFacts, PathUse, SettledHome, is_missing};
 use crate::{
     app::App,
-    failure::Failure,
+    failure::{Failure, Result},
     progress::{self, WaitArgs, WaitGoal},
 };
 
@@ -38,7 +38,7 @@ fn run(command: &mut Command) -> io::Result<()> {
     }
 }
 
-fn check_no_run(known: &[Service]) -> Result<(), Failure> {
+fn check_no_run(known: &[Service]) -> Result<()> {
     let running =
         known.iter().find(|one| is_run(one) && one.status.as_ref().is_some_and(|own| own.running > 0));
     running.map_or(Ok(()), |run| {
@@ -69,7 +69,7 @@ impl SettledHome {
         stack: &Stack,
         known: &[Service],
         accepts_change: bool,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool> {
         // The import needs root, and a move that it cannot follow would be in vain.
         let Some(home) = self.here.as_ref().filter(|_| rustix::process::geteuid().is_root()) else {
             return Ok(false);
@@ -101,11 +101,11 @@ impl SettledHome {
     }
 
     /// All services must switch together, and no data may stay behind.
-    pub(super) fn check_move(&self, stack: &Stack, known: &[Service]) -> Result<(), Failure> {
+    pub(super) fn check_move(&self, stack: &Stack, known: &[Service]) -> Result<()> {
         self.check(stack, known, false)
     }
 
-    fn check(&self, stack: &Stack, known: &[Service], will_fetch: bool) -> Result<(), Failure> {
+    fn check(&self, stack: &Stack, known: &[Service], will_fetch: bool) -> Result<()> {
         let Some(home) = &self.here else {
             let obstacle = Some(self.facts.cluster.obstacle.as_str()).filter(|text| !text.is_empty());
             return Err(refusal(
@@ -159,7 +159,7 @@ impl SettledHome {
     }
 
     /// Stops the stack, and fills its paths from their volumes. Returns the services as they were once it had stopped.
-    pub async fn import(&self, app: &App, stack: &Stack) -> Result<Vec<Service>, Failure> {
+    pub async fn import(&self, app: &App, stack: &Stack) -> Result<Vec<Service>> {
         let imported: Vec<_> = self.uses.iter().filter(|(_, how)| *how == PathUse::Import).collect();
         if !(imported.is_empty() || self.deployed.is_empty()) {
             let request = StopStackRequest { stack: stack.name.clone(), ..Default::default() };

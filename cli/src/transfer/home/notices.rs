@@ -11,7 +11,7 @@ use skein_output::{
 use skein_proto::v1::Service;
 
 use super::{PathUse, SettledHome, sent_versions};
-use crate::{app::App, failure::Failure, images::spec_of};
+use crate::{app::App, failure::Result, images::spec_of};
 
 /// Why the service runs on only one node, and the remedy.
 pub fn tie_notice(spec: &ServiceSpec) -> Option<String> {
@@ -44,7 +44,7 @@ pub fn remote_writes_notice(stack: &Stack, key: &str, run: &ServiceSpec) -> Opti
 }
 
 /// Names the replicas to which a start or a restart has not brought the edits at home.
-pub async fn warn_of_snapshots(app: &App, stack: &Stack, services: &[Service]) -> Result<(), Failure> {
+pub async fn warn_of_snapshots(app: &App, stack: &Stack, services: &[Service]) -> Result<()> {
     for spec in services.iter().filter_map(spec_of) {
         let mut paths = spec.container.mounts.iter().filter_map(|mount| mount.options.home.as_deref());
         let Some(path) =
@@ -73,7 +73,7 @@ fn most_replicas(spec: &ServiceSpec) -> Option<u32> {
 
 impl SettledHome {
     /// Call it after the files were sent. Only the notices about unused local files recur.
-    pub async fn report(&self, app: &App, stack: &Stack) -> Result<(), Failure> {
+    pub async fn report(&self, app: &App, stack: &Stack) -> Result<()> {
         let cluster = &self.facts.cluster;
         let is_in_place = |how: &PathUse| matches!(how, PathUse::InPlace { .. } | PathUse::Import);
         if let Some(home) = self.here.as_ref().filter(|_| cluster.home != cluster.checkout)

@@ -7,7 +7,7 @@ use skein_master_diagnosis::drills;
 use skein_output::text;
 use skein_proto::v1::CloneStackRequest;
 
-use crate::{app::App, completion, failure::Failure, progress::copies, time_argument};
+use crate::{app::App, completion, failure::Result, progress::copies, time_argument};
 
 /// Prove that a stack's backups bring it back
 ///
@@ -30,7 +30,7 @@ pub struct DrillArgs {
     dry_run: bool,
 }
 
-pub async fn run(app: &App, args: DrillArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: DrillArgs) -> Result<()> {
     let request = CloneStackRequest {
         stack: args.stack,
         drill: true,

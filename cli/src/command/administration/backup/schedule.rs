@@ -11,7 +11,7 @@ use skein_proto::v1;
 use crate::{
     app::App,
     command::{each, resources::volume::back_up},
-    failure::Failure,
+    failure::{Failure, Result},
 };
 
 /// Change the schedule or location of volume backups, or turn them on again
@@ -58,7 +58,7 @@ pub struct EnableArgs {
 #[command(after_help = "Example:\n  skein backup disable")]
 pub struct DisableArgs {}
 
-pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
+pub async fn enable(app: &App, args: EnableArgs) -> Result<()> {
     let is_added = args.location.as_ref().is_some_and(|location| location != VolumeBackupConfig::IN_CLUSTER);
     let (before, after) = configure(app, |old| {
         let old = old.enabled();
@@ -101,7 +101,7 @@ pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
 }
 
 /// A generated password needs no copy of its own, because the state in the location contains it.
-async fn check_location(app: &App, config: &VolumeBackupConfig, is_added: bool) -> Result<(), Failure> {
+async fn check_location(app: &App, config: &VolumeBackupConfig, is_added: bool) -> Result<()> {
     let name = config.password_secret();
     if is_added && app.api.secrets().await?.iter().all(|secret| secret.name != name) {
         let password = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
@@ -114,7 +114,7 @@ async fn check_location(app: &App, config: &VolumeBackupConfig, is_added: bool) 
         .map_or(Ok(()), |cause| Err(Failure::Failed(cause)))
 }
 
-async fn take_first_backups(app: &App) -> Result<(), Failure> {
+async fn take_first_backups(app: &App) -> Result<()> {
     let v1::ListVolumesResponse { volumes, host_paths, unreached, .. } = app.api.volumes().await?;
     let replicas: BTreeSet<_> =
         volumes.into_iter().chain(host_paths).flat_map(|one| one.scheduled_replicas).collect();
@@ -129,7 +129,7 @@ async fn take_first_backups(app: &App) -> Result<(), Failure> {
     Ok(())
 }
 
-pub async fn disable(app: &App) -> Result<(), Failure> {
+pub async fn disable(app: &App) -> Result<()> {
     configure(app, |old| VolumeBackupConfig { schedule: Some(VolumeBackupConfig::OFF.to_owned()), ..old })
         .await?;
     app.report("backups disabled, except for services with their own schedule; existing backups are kept\n")
@@ -139,7 +139,7 @@ pub async fn disable(app: &App) -> Result<(), Failure> {
 async fn configure(
     app: &App,
     change: impl FnOnce(VolumeBackupConfig) -> VolumeBackupConfig,
-) -> Result<(VolumeBackupConfig, VolumeBackupConfig), Failure> {
+) -> Result<(VolumeBackupConfig, VolumeBackupConfig)> {
     let known = app.api.cluster_config().await?;
     let mut config = known.config.unwrap_or_default();
     let before = VolumeBackupConfig::from(config.volume_backups.unwrap_or_default());

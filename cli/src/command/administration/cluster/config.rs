@@ -18,7 +18,10 @@ use skein_proto::{
     v1::{ClusterConfig, GetClusterConfigResponse},
 };
 
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 /// Show or change cluster settings
 ///
@@ -215,14 +218,14 @@ fn exact_size(bytes: u64) -> String {
     if parse_bytes(&rounded) == Ok(bytes) { rounded } else { bytes.to_string() }
 }
 
-fn reflect(config: Option<&ClusterConfig>) -> Result<DynamicMessage, Failure> {
+fn reflect(config: Option<&ClusterConfig>) -> Result<DynamicMessage> {
     let bytes = config.map(Message::encode_to_vec).unwrap_or_default();
     json::dynamic("ClusterConfig", &bytes).ok_or_else(|| failed!("failed to read the settings"))
 }
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<()> {
     let known = app.api.cluster_config().await?;
     if args.set.is_empty() && args.unset.is_empty() {
         return show(app, &known);
@@ -248,7 +251,7 @@ pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<(), Failure> {
     show(app, &now)
 }
 
-fn changed(config: Option<&ClusterConfig>, args: &ClusterConfigArgs) -> Result<ClusterConfig, Failure> {
+fn changed(config: Option<&ClusterConfig>, args: &ClusterConfigArgs) -> Result<ClusterConfig> {
     let mut config = reflect(config)?;
     let keys = keys(&config.descriptor(), &[]);
     let mut write =
@@ -263,7 +266,7 @@ fn changed(config: Option<&ClusterConfig>, args: &ClusterConfigArgs) -> Result<C
     config.transcode_to().map_err(|error| Failure::Failed(error.to_string()))
 }
 
-fn key<'a>(keys: &'a [SettingKey], name: &str) -> Result<&'a SettingKey, Failure> {
+fn key<'a>(keys: &'a [SettingKey], name: &str) -> Result<&'a SettingKey> {
     keys.iter().find(|key| key.name == name).ok_or_else(|| {
         let known: Vec<_> = keys.iter().map(|key| key.name.as_str()).collect();
         let meant = suggest::did_you_mean(name, known.iter().copied());
@@ -272,7 +275,7 @@ fn key<'a>(keys: &'a [SettingKey], name: &str) -> Result<&'a SettingKey, Failure
     })
 }
 
-fn show(app: &App, known: &GetClusterConfigResponse) -> Result<(), Failure> {
+fn show(app: &App, known: &GetClusterConfigResponse) -> Result<()> {
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
         return app.print_one(&ClusterConfigOutput(known.clone()));
     }

@@ -20,7 +20,7 @@ use skein_proto::v1::Node;
 use self::{package::PackageFile, result::MasterAccess, roles::MachineFacts, ssh::SshHost};
 use crate::{
     app::App,
-    failure::Failure,
+    failure::{Failure, Result},
     host::{public_address, restore::RestoreSource},
     ssh_tunnel,
 };
@@ -88,7 +88,7 @@ pub struct CreateArgs {
 
 /// # Errors
 /// When a step fails on a machine, or this computer cannot reach the cluster.
-pub async fn run(mut app: App, args: &CreateArgs) -> Result<(), Failure> {
+pub async fn run(mut app: App, args: &CreateArgs) -> Result<()> {
     if let Some(address) = args.probe {
         return Ok(app.terminal.print_line(&addresses::responds(address).await.to_string())?);
     } else if args.describe {
@@ -148,7 +148,7 @@ pub async fn run(mut app: App, args: &CreateArgs) -> Result<(), Failure> {
 }
 
 /// The input of [`RESTORE`], which keeps it out of command lines.
-fn restore_secrets(app: &App, source: &RestoreSource) -> Result<Option<String>, Failure> {
+fn restore_secrets(app: &App, source: &RestoreSource) -> Result<Option<String>> {
     let Some(file) = &source.cluster_key_file else { return Ok(None) };
     let key = fs::read_to_string(app.folder.join(file))
         .map_err(|error| usage!("failed to read {}: {error}", file.display()))?;
@@ -157,7 +157,7 @@ fn restore_secrets(app: &App, source: &RestoreSource) -> Result<Option<String>, 
 }
 
 /// Returns the address of a new cluster's first machine. Changing it afterward would require `skein leave`.
-async fn choose_address(hosts: &[SshHost<'_>], machines: &[MachineFacts]) -> Result<Option<String>, Failure> {
+async fn choose_address(hosts: &[SshHost<'_>], machines: &[MachineFacts]) -> Result<Option<String>> {
     let Some(address) = addresses::of_first(machines).map_err(Failure::Usage)? else { return Ok(None) };
     let reached = hosts[0].addresses().await?;
     if is_public(address.into()) {
@@ -189,7 +189,7 @@ async fn finish(
     args: &CreateArgs,
     master: &RemoteMaster<'_>,
     machines: &[(&SshHost<'_>, &MachineFacts)],
-) -> Result<(), Failure> {
+) -> Result<()> {
     let members = master.members().await?;
     let member = |machine: &MachineFacts| members.iter().find(|member| member.name == machine.master_name);
     let mut masters = Vec::new();
@@ -244,12 +244,12 @@ pub(super) fn unreachable_masters(table: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-async fn describe(host: &SshHost<'_>) -> Result<Option<MachineFacts>, Failure> {
+async fn describe(host: &SshHost<'_>) -> Result<Option<MachineFacts>> {
     let output = host.run("checking the machine", DESCRIBE, &[]).await?;
     (!output.is_empty()).then(|| parse(host, &output)).transpose()
 }
 
-async fn describe_installed(host: &SshHost<'_>) -> Result<MachineFacts, Failure> {
+async fn describe_installed(host: &SshHost<'_>) -> Result<MachineFacts> {
     describe(host)
         .await?
         .ok_or_else(|| usage!("{host}: Skein is not installed\nnext: repeat the command with --package FILE"))
@@ -260,7 +260,7 @@ async fn install(
     host: &SshHost<'_>,
     found: Option<MachineFacts>,
     package: Option<&PackageFile>,
-) -> Result<MachineFacts, Failure> {
+) -> Result<MachineFacts> {
     if let Some(member) = found.filter(|found| found.is_master || found.is_node) {
         host.progress("keeping the installed version");
         return Ok(member);
@@ -278,7 +278,7 @@ async fn setup_flags(
     is_master: bool,
     args: &CreateArgs,
     timeout: Duration,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>> {
     let mut flags = vec![format!("--timeout={}ms", timeout.as_millis())];
     flags.extend(args.ignore_checks.then(|| "--ignore-checks".to_owned()));
     flags.extend(machine.is_master_only.then(|| "--master-only".to_owned()));
@@ -328,7 +328,7 @@ impl<'a> RemoteMaster<'a> {
         machine: &MachineFacts,
         flags: &[String],
         secrets: Option<String>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self> {
         host.progress(if machine.is_master {
             "checking the existing master"
         } else {
@@ -340,7 +340,7 @@ impl<'a> RemoteMaster<'a> {
         Ok(Self { host, socket: describe_installed(host).await?.socket })
     }
 
-    async fn admit(&self, host: &SshHost<'_>, is_master: bool, flags: &[String]) -> Result<(), Failure> {
+    async fn admit(&self, host: &SshHost<'_>, is_master: bool, flags: &[String]) -> Result<()> {
         let role = if is_master { "master" } else { "node" };
         host.progress(&format!("joining as a {role}"));
         let (id, token) = self.token(&["cluster", "join-token", role]).await?;
@@ -349,7 +349,7 @@ impl<'a> RemoteMaster<'a> {
         self.skein("revoking the join token", &["token", "rm", &id]).await.map(drop)
     }
 
-    async fn members(&self) -> Result<Vec<Member>, Failure> {
+    async fn members(&self) -> Result<Vec<Member>> {
         let output = self.skein("listing the masters", &["cluster", "status", "--output=json"]).await?;
         Ok(parse::<ClusterStatus>(self.host, &output)?.members)
     }
@@ -360,7 +360,7 @@ impl<'a> RemoteMaster<'a> {
         host: &SshHost<'_>,
         machine: &MachineFacts,
         node: &Node,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         let description = node.description.clone().unwrap_or_default();
         let label = [&node.labels, &description.labels]
             .into_iter()
@@ -384,7 +384,7 @@ impl<'a> RemoteMaster<'a> {
         self.skein("recording the public address", &["node", "label", &node.id, &label]).await.map(drop)
     }
 
-    async fn login_token(&self, user: &str) -> Result<String, Failure> {
+    async fn login_token(&self, user: &str) -> Result<String> {
         if !self.skein("listing the users", &["user", "ls"]).await?.lines().any(|name| name == user) {
             self.skein("adding the user", &["user", "add", user, "--role=admin", "--output=name"]).await?;
         }
@@ -392,19 +392,19 @@ impl<'a> RemoteMaster<'a> {
     }
 
     /// Returns the token's ID, and `TOKEN@HOST:PORT,...`.
-    async fn token(&self, command: &[&str]) -> Result<(String, String), Failure> {
+    async fn token(&self, command: &[&str]) -> Result<(String, String)> {
         let output =
             self.skein("creating a token", &[command, &[TOKEN_LIFE, "--output=json"]].concat()).await?;
         let CreatedToken { token, api_addresses, info } = parse(self.host, &output)?;
         Ok((info.id, format!("{token}@{}", api_addresses.join(","))))
     }
 
-    async fn skein(&self, step: &str, arguments: &[&str]) -> Result<String, Failure> {
+    async fn skein(&self, step: &str, arguments: &[&str]) -> Result<String> {
         self.host.run(step, SKEIN, &[&["--master", &self.socket], arguments].concat()).await
     }
 }
 
-fn parse<T: DeserializeOwned>(host: &SshHost<'_>, output: &str) -> Result<T, Failure> {
+fn parse<T: DeserializeOwned>(host: &SshHost<'_>, output: &str) -> Result<T> {
     serde_json::from_str(output).map_err(|error| {
         failed!(
             "{host}: cannot parse the output of skein: {error}\nnext: use the same version here and there"

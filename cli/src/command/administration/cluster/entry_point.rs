@@ -15,7 +15,7 @@ use skein_proto::{
 };
 use tokio::{net::lookup_host, time::timeout};
 
-use crate::{app::App, failure::Failure, files};
+use crate::{app::App, failure::Result, files};
 
 const MAX_SECRET_BYTES: u64 = 16 << 10;
 const LOOKUP_WITHIN: Duration = Duration::from_secs(1);
@@ -71,7 +71,7 @@ fn parse_ttl(text: &str) -> Result<Duration, humantime::DurationError> {
     text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text))
 }
 
-pub async fn run(app: &App, command: EntryPointCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, command: EntryPointCommand) -> Result<()> {
     match command {
         EntryPointCommand::Set(args) => set(app, args).await,
         EntryPointCommand::Status => status(app).await,
@@ -97,7 +97,7 @@ pub async fn run(app: &App, command: EntryPointCommand) -> Result<(), Failure> {
     }
 }
 
-async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
+async fn set(app: &App, args: SetArgs) -> Result<()> {
     let read = |file: PathBuf| {
         files::read_text_argument(&app.folder, &file, MAX_SECRET_BYTES)
             .and_then(
@@ -174,7 +174,7 @@ async fn warn_about_ipv6(app: &App, names: &[String], entries: &[EntryNode]) {
     }
 }
 
-async fn store(app: &App, entry_point: EntryPointConfig) -> Result<(), Failure> {
+async fn store(app: &App, entry_point: EntryPointConfig) -> Result<()> {
     let known = app.api.cluster_config().await?;
     let mut config = known.config.unwrap_or_default();
     config.entry_point = Some(entry_point);
@@ -182,7 +182,7 @@ async fn store(app: &App, entry_point: EntryPointConfig) -> Result<(), Failure> 
 }
 
 /// Any master can become the leader. Returns how many passed, and the names of the others.
-async fn test_masters(app: &App, request: TestEntryPointRequest) -> Result<(usize, Vec<String>), Failure> {
+async fn test_masters(app: &App, request: TestEntryPointRequest) -> Result<(usize, Vec<String>)> {
     let (mut passed, mut failed) = (0, Vec::new());
     for member in app.api.status().await?.members {
         let request = TestEntryPointRequest { master: member.name.clone(), ..request.clone() };
@@ -198,7 +198,7 @@ async fn test_masters(app: &App, request: TestEntryPointRequest) -> Result<(usiz
     Ok((passed, failed))
 }
 
-fn require_all(failed: &[String]) -> Result<(), Failure> {
+fn require_all(failed: &[String]) -> Result<()> {
     if failed.is_empty() {
         return Ok(());
     }
@@ -209,7 +209,7 @@ fn require_all(failed: &[String]) -> Result<(), Failure> {
     ))
 }
 
-async fn status(app: &App) -> Result<(), Failure> {
+async fn status(app: &App) -> Result<()> {
     let status = app.api.entry_point().await?;
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
         return app.print_one(&EntryPointOutput(status));

@@ -7,7 +7,7 @@ use skein_proto::{
     v1::{CreateTokenRequest, CreateTokenResponse, TokenKind},
 };
 
-use crate::{app::App, command::access::token::print_new, failure::Failure};
+use crate::{app::App, command::access::token::print_new, failure::Result};
 
 /// Print the command that joins a new machine to the cluster
 #[derive(Debug, clap::Subcommand)]
@@ -46,7 +46,7 @@ pub struct MasterArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: JoinTokenCommand) -> Result<(), Failure> {
+pub async fn run(app: &App, args: JoinTokenCommand) -> Result<()> {
     let valid_for = |duration: Option<Duration>| duration.map(duration_to_wire);
     match args {
         JoinTokenCommand::Node(NodeArgs { uses, node, valid_for: life }) => {
@@ -72,7 +72,7 @@ pub async fn run(app: &App, args: JoinTokenCommand) -> Result<(), Failure> {
     }
 }
 
-fn print_command(app: &App, created: &CreateTokenResponse, role: &str) -> Result<(), Failure> {
+fn print_command(app: &App, created: &CreateTokenResponse, role: &str) -> Result<()> {
     if let [only] = &created.api_addresses[..]
         && only.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback())
     {

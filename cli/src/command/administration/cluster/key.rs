@@ -8,7 +8,7 @@ use std::path::Path;
 use skein_common::cluster::VolumeBackupConfig;
 use skein_proto::v1::ReplaceClusterKeyResponse;
 
-use crate::{app::App, command::resources::secret::read_secret_input, failure::Failure};
+use crate::{app::App, command::resources::secret::read_secret_input, failure::Result};
 
 /// Length of the pin prefix that identifies a key.
 const SHORT: usize = 12;
@@ -50,7 +50,7 @@ pub struct UnlockArgs {}
 
 /// # Errors
 /// When the command fails.
-pub async fn rotate(app: &App) -> Result<(), Failure> {
+pub async fn rotate(app: &App) -> Result<()> {
     app.on_interrupt("the key rotation may still complete; check skein events".to_owned());
     let replaced = app.api.replace_cluster_key().await?;
     app.report(&rotation_summary(&replaced))?;
@@ -82,7 +82,7 @@ fn rotation_summary(replaced: &ReplaceClusterKeyResponse) -> String {
 
 /// # Errors
 /// When the command fails.
-pub async fn lock(app: &App, args: &LockArgs) -> Result<(), Failure> {
+pub async fn lock(app: &App, args: &LockArgs) -> Result<()> {
     let unlock_key = app.api.lock_masters(args.off).await?;
     if args.off {
         return app.report("masters now start without an unlock key\n");
@@ -94,7 +94,7 @@ pub async fn lock(app: &App, args: &LockArgs) -> Result<(), Failure> {
 
 /// # Errors
 /// When the command fails.
-pub async fn unlock(app: &App) -> Result<(), Failure> {
+pub async fn unlock(app: &App) -> Result<()> {
     let typed = read_secret_input(app, Path::new("-"), "the unlock key", MAX_KEY_BYTES).await?;
     let unlock_key = String::from_utf8_lossy(&typed).trim().to_owned();
     app.api.unlock_master(unlock_key).await?;

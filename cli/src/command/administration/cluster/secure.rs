@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skein_common::Timestamp;
 use skein_proto::{convert::timestamp_from_wire, v1::PlainClient};
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// Show or finish the migration to TLS
 ///
@@ -27,7 +27,7 @@ pub struct SecureArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: &SecureArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &SecureArgs) -> Result<()> {
     if args.finish {
         app.api.require_tls(args.force).await?;
         return app.report("the masters now accept only encrypted connections\n");

@@ -9,13 +9,13 @@ use crate::{
     api,
     app::App,
     connection::{MasterProblem, expects_encryption},
-    failure::Failure,
+    failure::Result,
 };
 
 /// A member that takes longer to respond is shown as unreachable.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub async fn run(app: &App) -> Result<(), Failure> {
+pub async fn run(app: &App) -> Result<()> {
     let mut status = app.api.cluster_status().await?;
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
         return app.print_one(&ClusterStatusOutput(status));

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::{
     app::App,
     completion,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
     progress::poll::Poller,
 };
 
@@ -62,7 +62,7 @@ pub struct RebootArgs {
     pub detach: bool,
 }
 
-pub(super) async fn run(app: &App, args: RebootArgs) -> Result<(), Failure> {
+pub(super) async fn run(app: &App, args: RebootArgs) -> Result<()> {
     let RebootArgs { nodes, all, required, cancel, dry_run, allow_interruption, force, detach } = args;
     if cancel {
         return match app.api.cancel_reboots(nodes).await?.as_slice() {
@@ -91,7 +91,7 @@ pub(super) async fn run(app: &App, args: RebootArgs) -> Result<(), Failure> {
     follow(app, plan).await
 }
 
-async fn follow(app: &App, mut open: Vec<PlannedReboot>) -> Result<(), Failure> {
+async fn follow(app: &App, mut open: Vec<PlannedReboot>) -> Result<()> {
     let (mut shown, mut skipped, count) = (HashMap::new(), Vec::new(), open.len());
     while !open.is_empty() {
         sleep(POLL_EVERY).await;
@@ -125,7 +125,7 @@ async fn follow(app: &App, mut open: Vec<PlannedReboot>) -> Result<(), Failure> 
 }
 
 /// The only master that this command knows may be the one that is rebooting.
-async fn nodes_once_reachable(app: &App) -> Result<Vec<Node>, Failure> {
+async fn nodes_once_reachable(app: &App) -> Result<Vec<Node>> {
     let poller = Poller::start(POLL_EVERY, RETURN_LIMIT);
     loop {
         let result = app.api.nodes().await;

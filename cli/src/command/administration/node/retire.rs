@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use crate::{
     app::App,
     completion,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
     progress::{
         moves::{self, POLL_INTERVAL, StepReporter},
         not_converged,
@@ -53,7 +53,7 @@ pub struct RetireArgs {
     pub wait_timeout: Duration,
 }
 
-pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
+pub(super) async fn run(app: &App, args: RetireArgs) -> Result<()> {
     let node = match app.api.node(&args.node).await {
         Err(failure) if failure.is_not_found() && !args.dry_run => {
             // The masters may have removed it since an earlier command was interrupted.
@@ -97,7 +97,7 @@ fn has_removed(operation: &Operation, node: &str) -> bool {
 }
 
 /// Follows a retirement that has started, and reports its result.
-async fn finish(app: &App, operation: Operation) -> Result<(), Failure> {
+async fn finish(app: &App, operation: Operation) -> Result<()> {
     let (id, own) = (operation.id.clone(), &operation.target.clone());
     let next = format!(
         "the masters continue to retire {own}; next: skein operation inspect {id}, or skein operation cancel {id}"
@@ -140,7 +140,7 @@ fn plan(node: &Node, operation: &Operation, masters: usize) -> String {
 }
 
 /// Returns the operation once nothing is left to do.
-async fn follow(app: &App, mut operation: Operation) -> Result<Operation, Failure> {
+async fn follow(app: &App, mut operation: Operation) -> Result<Operation> {
     let mut reporter = StepReporter::new(app);
     loop {
         reporter.show(&operation);

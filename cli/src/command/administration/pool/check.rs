@@ -17,7 +17,11 @@ use tokio::{
 };
 
 use super::POLL_EVERY;
-use crate::{app::App, completion, failure::Failure};
+use crate::{
+    app::App,
+    completion,
+    failure::{Failure, Result},
+};
 
 /// The exit code of curl for a response with an error status.
 const CURL_HTTP_ERROR: i32 = 22;
@@ -42,7 +46,7 @@ struct PoolCheck<'a> {
     pool: &'a str,
 }
 
-pub async fn run(app: &App, args: &CheckArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &CheckArgs) -> Result<()> {
     let check = PoolCheck { app, pool: &args.pool };
     let spec = app.api.pool(check.pool).await?.spec.unwrap_or_default();
     let provider = spec.provider.and_then(|provider| provider.provider);
@@ -70,7 +74,7 @@ pub async fn run(app: &App, args: &CheckArgs) -> Result<(), Failure> {
 }
 
 impl PoolCheck<'_> {
-    async fn follow(&self, name: &str) -> Result<Pool, Failure> {
+    async fn follow(&self, name: &str) -> Result<Pool> {
         let phase = |pool: &Pool| pool.nodes.iter().find(|node| node.name == name).map(|node| node.phase());
         let is_past = |pool: &Pool, last| phase(pool).is_none_or(|phase| phase > last);
         self.wait("create", |pool| is_past(pool, PoolPhase::Asked)).await?;
@@ -137,7 +141,7 @@ impl PoolCheck<'_> {
     }
 
     /// A machine cannot report a bad download, so the package is tried here, before a machine is paid for.
-    async fn verify(&self, package: &PoolPackage) -> Result<(), Failure> {
+    async fn verify(&self, package: &PoolPackage) -> Result<()> {
         let mut curl = Command::new("curl");
         curl.args(["-fsSLg", "--connect-timeout", "10", "--speed-time", "30", "--url", &package.url]);
         let Ok(output) = curl.stdin(Stdio::null()).kill_on_drop(true).output().await else {
@@ -161,7 +165,7 @@ impl PoolCheck<'_> {
         self.passed("package", "the checksum matches")
     }
 
-    async fn wait(&self, step: &str, is_done: impl Fn(&Pool) -> bool) -> Result<Pool, Failure> {
+    async fn wait(&self, step: &str, is_done: impl Fn(&Pool) -> bool) -> Result<Pool> {
         let started = Instant::now();
         let mut reminded = started;
         loop {
@@ -183,12 +187,12 @@ impl PoolCheck<'_> {
         }
     }
 
-    async fn reason(&self, node: &str, kind: &str) -> Result<Option<String>, Failure> {
+    async fn reason(&self, node: &str, kind: &str) -> Result<Option<String>> {
         let history = self.app.api.pool_history(self.pool, 0).await?;
         Ok(history.into_iter().find(|past| past.node == node && past.kind == kind).map(|past| past.reason))
     }
 
-    fn passed(&self, step: &str, detail: &str) -> Result<(), Failure> {
+    fn passed(&self, step: &str, detail: &str) -> Result<()> {
         self.app.report(&format!("{step:8} ok: {detail}\n"))
     }
 

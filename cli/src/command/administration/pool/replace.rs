@@ -5,7 +5,7 @@ use skein_proto::v1::{Pool, PoolPhase};
 use tokio::time::sleep;
 
 use super::POLL_EVERY;
-use crate::{app::App, completion, failure::Failure};
+use crate::{app::App, completion, failure::Result};
 
 /// Replace a pool's machines with new ones, one at a time
 ///
@@ -26,7 +26,7 @@ pub struct ReplaceArgs {
     pub cancel: bool,
 }
 
-pub async fn run(app: &App, ReplaceArgs { pool: name, detach, cancel }: &ReplaceArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, ReplaceArgs { pool: name, detach, cancel }: &ReplaceArgs) -> Result<()> {
     let mut shown = app.api.pool_history(name, 0).await?;
     let plan = app.api.replace_pool_nodes(name, *cancel).await?;
     plan.restarts.iter().for_each(|restart| app.terminal.note(restart));

@@ -11,7 +11,7 @@ use skein_output::text::printable;
 use skein_proto::v1::{FinishRecoveryRequest, Liveness, RestoreNodeRequest};
 
 use super::{missing_images, warn_of_suspended_tokens};
-use crate::{app::App, command::resources::volume::restore::node::follow, failure::Failure};
+use crate::{app::App, command::resources::volume::restore::node::follow, failure::Result};
 
 /// Restore all data after skein cluster create --restore-from or skein init --restore-from
 ///
@@ -32,7 +32,7 @@ pub struct RebuildArgs {
     yes: bool,
 }
 
-pub async fn run(app: &App, args: &RebuildArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &RebuildArgs) -> Result<()> {
     let prompts = !args.yes && !args.rehearsal && io::stdin().is_terminal() && app.terminal.err_is_terminal;
     if prompts && !app.terminal.confirm("This cluster takes over the backups. Is the original gone?").await {
         return Err(failed!("nothing was changed\nnext: skein recovery rebuild --rehearsal"));
@@ -77,7 +77,7 @@ pub async fn run(app: &App, args: &RebuildArgs) -> Result<(), Failure> {
 }
 
 /// Starts all restores before it waits for one, because a replica may depend on those of another node.
-async fn restore_nodes(app: &App, waits: bool) -> Result<(), Failure> {
+async fn restore_nodes(app: &App, waits: bool) -> Result<()> {
     let (mut operations, mut outcome) = (Vec::new(), Ok(()));
     for node in app.api.nodes().await?.into_iter().filter(|node| node.liveness() == Liveness::Ready) {
         match app

@@ -5,7 +5,7 @@ use skein_output::{self as output, OutputFormat, text};
 use skein_proto::v1::{LogStream, StreamLogsResponse};
 
 use super::{LogOptions, escapes::for_terminal};
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// Terminal colors, assigned to instances in turn. Red is omitted, because it signals errors.
 const COLOURS: [u8; 10] = [36, 33, 32, 35, 34, 96, 93, 92, 95, 94];
@@ -27,7 +27,7 @@ impl<'a> LogPrinter<'a> {
         Self { app, args, prefix_width: 0, coloured }
     }
 
-    pub fn show(&mut self, message: &StreamLogsResponse) -> Result<(), Failure> {
+    pub fn show(&mut self, message: &StreamLogsResponse) -> Result<()> {
         let line = match self.app.format {
             OutputFormat::Json => output::json::of_message("StreamLogsResponse", message).to_string(),
             _ => self.line(message),

@@ -19,7 +19,7 @@ use super::{LogOptions, overlap::Overlap, printer::LogPrinter, problems::LogProb
 use crate::{
     api,
     app::App,
-    failure::{FailedMasterAttempt, Failure},
+    failure::{FailedMasterAttempt, Failure, Result},
     masters::{RequestRetry, RetrySafety},
 };
 
@@ -107,7 +107,7 @@ impl<'a> LogStreamReader<'a> {
 
     /// # Errors
     /// When lines are missing, the cluster rejects the request, or no master is reachable within the timeout.
-    pub async fn run(mut self) -> Result<(), Failure> {
+    pub async fn run(mut self) -> Result<()> {
         let masters = &self.app.api.masters;
         loop {
             let attempt = match masters.connect().await {
@@ -146,7 +146,7 @@ impl<'a> LogStreamReader<'a> {
         StreamLogsRequest { resume: Some(progress), ..self.request.clone() }
     }
 
-    async fn read(&mut self, mut stream: Streaming<StreamLogsResponse>) -> Result<StreamEnd, Failure> {
+    async fn read(&mut self, mut stream: Streaming<StreamLogsResponse>) -> Result<StreamEnd> {
         loop {
             if self.has_read_last() {
                 return Ok(StreamEnd::Complete);
@@ -175,7 +175,7 @@ impl<'a> LogStreamReader<'a> {
         Ok(StreamEnd::Complete)
     }
 
-    fn handle(&mut self, mut message: StreamLogsResponse) -> Result<(), Failure> {
+    fn handle(&mut self, mut message: StreamLogsResponse) -> Result<()> {
         if let Some(LogProgress { revision, cursors }) = message.progress {
             self.revision = Some(revision);
             self.cursors.extend(cursors.into_iter().map(|cursor| (cursor.instance_id.clone(), cursor)));
@@ -196,7 +196,7 @@ impl<'a> LogStreamReader<'a> {
         self.printer.show(&message)
     }
 
-    fn finish(self) -> Result<(), Failure> {
+    fn finish(self) -> Result<()> {
         let (failure, is_empty) = (self.problems.failure(), !self.overlap.has_shown_lines());
         if is_empty && failure.is_none() {
             if self.request.previous {

@@ -8,7 +8,11 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use hyper::Uri;
 use skein_common::alert::{AlertConfig, AlertReceiverSpec, ChatFormat, ReceiverKind};
 
-use crate::{app::App, command::resources::secret::read_secret_input, failure::Failure};
+use crate::{
+    app::App,
+    command::resources::secret::read_secret_input,
+    failure::{Failure, Result},
+};
 
 const MAX_URL_BYTES: u64 = 2048;
 
@@ -38,7 +42,7 @@ fn format_parser() -> impl TypedValueParser<Value = ChatFormat> {
         .try_map(|name| BTreeMap::from(ChatFormat::NAMES).remove(name.as_str()).ok_or("unknown format"))
 }
 
-pub async fn run(app: &App, args: AddArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: AddArgs) -> Result<()> {
     let AddArgs { name, format, url } = args;
     let url = match url {
         Some(url) => url.into_bytes(),
@@ -79,7 +83,7 @@ fn set_receiver(
     name: &str,
     chat: ChatFormat,
     secret: &str,
-) -> Result<&'static str, Failure> {
+) -> Result<&'static str> {
     let reference = format!("{{{{secret:{secret}}}}}");
     match config.receivers.iter_mut().find(|one| one.name == name).map(|one| &mut one.kind) {
         Some(ReceiverKind::Webhook { url, format, .. }) if *url == reference => {

@@ -9,7 +9,10 @@ use skein_common::{
     alert::{AlertConfig, AlertEdit},
 };
 
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 /// Remove alert receivers or rules
 ///
@@ -29,7 +32,7 @@ pub struct RmArgs {
     rule: bool,
 }
 
-pub async fn run(app: &App, args: &RmArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &RmArgs) -> Result<()> {
     let (config, etag) = app.api.alert_config().await?;
     let before = AlertConfig::try_from(config).map_err(|found| Failure::Failed(found.to_string()))?;
     let delete = if args.rule { AlertEdit::DeleteRule } else { AlertEdit::DeleteReceiver };

@@ -14,7 +14,11 @@ use skein_proto::v1::{
     DataForecast, DeployedChange, Deployment, ExplainAvailabilityResponse, NodeLossForecast, ServiceOutcome,
 };
 
-use crate::{app::App, completion, failure::Failure};
+use crate::{
+    app::App,
+    completion,
+    failure::{Failure, Result},
+};
 
 const ENTRY_POINT: &str =
     "clients of a lost node's address need another entry point (docs/operate/entry-point.md)";
@@ -40,7 +44,7 @@ pub struct AvailabilityArgs {
     node: Option<String>,
 }
 
-pub async fn run(app: &App, args: AvailabilityArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: AvailabilityArgs) -> Result<()> {
     let explained = app.api.explain_availability(&args.stack, args.node.as_deref()).await?;
     if let Some(node) = args.node.filter(|_| explained.nodes.is_empty()) {
         return Err(failed!("node {node} is already down\nnext: skein stack ps {}", args.stack));

@@ -8,7 +8,12 @@ use skein_proto::v1::{
     ConnectionStep, ExplainConnectionRequest, ExplainConnectionResponse, Protocol, exec_start::ConnectTo,
 };
 
-use crate::{app::App, command::containers::container_stream::ContainerStream, completion, failure::Failure};
+use crate::{
+    app::App,
+    command::containers::container_stream::ContainerStream,
+    completion,
+    failure::{Failure, Result},
+};
 
 /// Show whether a connection is allowed, which path it takes, and where it fails
 ///
@@ -47,7 +52,7 @@ impl FromStr for Destination {
     }
 }
 
-pub async fn run(app: &App, args: ConnectionArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: ConnectionArgs) -> Result<()> {
     let Destination(target, port, protocol) = args.to;
     let request =
         ExplainConnectionRequest { source: args.from, target, port: port.into(), protocol: protocol.into() };
@@ -74,10 +79,7 @@ pub async fn run(app: &App, args: ConnectionArgs) -> Result<(), Failure> {
     failed.map_or(Ok(()), |step| Err(failed!("the connection fails the {} check", step.check)))
 }
 
-async fn node_problems(
-    app: &App,
-    explained: &ExplainConnectionResponse,
-) -> Result<Vec<ConnectionStep>, Failure> {
+async fn node_problems(app: &App, explained: &ExplainConnectionResponse) -> Result<Vec<ConnectionStep>> {
     let mut steps = Vec::new();
     for condition in app.api.node_conditions().await?.conditions {
         let is_between_nodes = ["Unreachable", "Isolated"].contains(&condition.r#type.as_str());

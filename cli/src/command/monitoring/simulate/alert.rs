@@ -7,7 +7,10 @@ use skein_output::OutputFormat;
 use skein_simulate::alert::{self, RecordedSeries, TimeSpan, replay, results_json, table};
 
 use super::{InputFile, print};
-use crate::{failure::Failure, terminal::Terminal};
+use crate::{
+    failure::{Failure, Result},
+    terminal::Terminal,
+};
 
 /// Replay a time series through alert rules and show when they would have fired
 ///
@@ -37,7 +40,7 @@ pub struct SimulateAlertArgs {
     json: bool,
 }
 
-pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateAlertArgs) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateAlertArgs) -> Result<()> {
     let series = RecordedSeries::read(InputFile::read(&args.series)?.file()).map_err(Failure::Usage)?;
     series.notes.iter().for_each(|note| terminal.note(note));
     let rules = InputFile::read(&args.rules)?;
@@ -48,7 +51,7 @@ pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateAlertArgs) 
     print(terminal, format, &results_json(&reports, windows), &table(&reports, windows))
 }
 
-fn windows(args: &SimulateAlertArgs) -> Result<Option<Vec<TimeSpan>>, Failure> {
+fn windows(args: &SimulateAlertArgs) -> Result<Option<Vec<TimeSpan>>> {
     let Some(path) = &args.windows else { return Ok(None) };
     let file = args.series.file_name().unwrap_or_default().to_string_lossy();
     let name = args.name.as_deref().unwrap_or(&file);

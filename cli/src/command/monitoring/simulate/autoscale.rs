@@ -14,7 +14,10 @@ use skein_simulate::autoscale::{
 };
 
 use super::{InputFile, print};
-use crate::{failure::Failure, terminal::Terminal};
+use crate::{
+    failure::{Failure, Result},
+    terminal::Terminal,
+};
 
 /// Replay a demand series through the autoscaler and show the cost and unmet demand
 ///
@@ -74,7 +77,7 @@ fn mode(text: &str) -> Result<AutoscaleMode, String> {
     })
 }
 
-pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateAutoscaleArgs) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateAutoscaleArgs) -> Result<()> {
     let policy = policy(args)?;
     let series = DemandSeries::read(InputFile::read(&args.series)?.file()).map_err(Failure::Usage)?;
     series.notes.iter().for_each(|note| terminal.note(note));
@@ -100,7 +103,7 @@ pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateAutoscaleAr
     print(terminal, format, &document(&report, &others), &table(policy.mode, &report, &others))
 }
 
-fn policy(args: &SimulateAutoscaleArgs) -> Result<AutoscalePolicy, Failure> {
+fn policy(args: &SimulateAutoscaleArgs) -> Result<AutoscalePolicy> {
     let InputFile { name, text } = InputFile::read(&args.policy)?;
     let mut policy = compose::policy(&name, &text).map_err(|found| {
         let lines: Vec<String> = found.iter().map(ToString::to_string).collect();

@@ -13,7 +13,10 @@ use skein_output::OutputFormat;
 use skein_simulate::cluster::{UsageSeries, replay};
 
 use super::{InputFile, print};
-use crate::{failure::Failure, terminal::Terminal};
+use crate::{
+    failure::{Failure, Result},
+    terminal::Terminal,
+};
 
 /// Replay recorded usage, and report the machine hours, shortages and moves of a cluster that sizes itself
 ///
@@ -50,7 +53,7 @@ pub struct SimulateClusterArgs {
     json: bool,
 }
 
-pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateClusterArgs) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateClusterArgs) -> Result<()> {
     let services = read_directory(&args.usage)?;
     services.iter().flat_map(|series| &series.notes).for_each(|note| terminal.note(note));
     if let Some(directory) = &args.sizes {
@@ -76,7 +79,7 @@ pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateClusterArgs
     files.iter().try_for_each(|(path, text)| fs::write(path, text).map_err(at(path)))
 }
 
-fn read_directory(directory: &Path) -> Result<Vec<UsageSeries>, Failure> {
+fn read_directory(directory: &Path) -> Result<Vec<UsageSeries>> {
     if directory.is_file() {
         return Err(usage!("{} is a file: pass its directory to --usage", directory.display()));
     }

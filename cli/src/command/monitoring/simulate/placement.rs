@@ -7,7 +7,10 @@ use skein_output::OutputFormat;
 use skein_simulate::placement::{FgdProtocol, MAX_INSTANCES, PlacementReplay, Trace, results_json, table};
 
 use super::{InputFile, print};
-use crate::{failure::Failure, terminal::Terminal};
+use crate::{
+    failure::{Failure, Result},
+    terminal::Terminal,
+};
 
 /// Simulate placement with a workload trace and show how well the nodes are utilized
 ///
@@ -41,7 +44,7 @@ pub struct SimulatePlacementArgs {
     json: bool,
 }
 
-pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulatePlacementArgs) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulatePlacementArgs) -> Result<()> {
     let trace = Trace::read(InputFile::read(&args.nodes)?.file(), InputFile::read(&args.instances)?.file());
     let trace = trace.map_err(Failure::Usage)?;
     trace.notes.iter().for_each(|note| terminal.note(note));

@@ -6,7 +6,7 @@ use serde_json::Value;
 use skein_output::{TableRow, columns, json, text};
 use skein_proto::v1::{Instance, InstanceUsage};
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// A sample, with the names of its instance and node.
 pub struct InstanceRow {
@@ -15,7 +15,7 @@ pub struct InstanceRow {
     curve: String,
 }
 
-pub async fn fetch(app: &App, service: &str) -> Result<Vec<InstanceRow>, Failure> {
+pub async fn fetch(app: &App, service: &str) -> Result<Vec<InstanceRow>> {
     let usage = app.api.instance_usage(service).await?;
     let known = app.api.instances(service, "").await?;
     let only = known.first().filter(|_| !service.is_empty()).map(|one| &one.service_name);

@@ -3,7 +3,7 @@
 use skein_output::{TableRow, columns, name_and_json, text};
 use skein_proto::v1::NodeUsage;
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// A sample, with the node's recent CPU usage.
 pub struct NodeRow {
@@ -11,7 +11,7 @@ pub struct NodeRow {
     curve: String,
 }
 
-pub async fn fetch(app: &App) -> Result<Vec<NodeRow>, Failure> {
+pub async fn fetch(app: &App) -> Result<Vec<NodeRow>> {
     let found = app.api.node_usage().await?;
     let curves = super::curves(app, r#"skein_node_usage_ratio{resource="cpu"}"#, "node").await;
     let row = |usage: NodeUsage| NodeRow { curve: super::curve(&curves, &usage.node_name, Some(1.0)), usage };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_output::{TableRow, columns, name_and_json, text};
 use skein_proto::v1::ServiceUsage;
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// Resource usage and requests of a service.
 pub struct ServiceRow {
@@ -14,7 +14,7 @@ pub struct ServiceRow {
     requests: String,
 }
 
-pub async fn fetch(app: &App) -> Result<Vec<ServiceRow>, Failure> {
+pub async fn fetch(app: &App) -> Result<Vec<ServiceRow>> {
     let found = app.api.service_usage().await?;
     let cpu = super::curves(app, "skein_service_cpu_used_cores", "service").await;
     let requests = super::curves(app, "skein_service_request_rate", "service").await;

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::{
     app::App,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
     progress::poll::Poller,
 };
 
@@ -56,7 +56,7 @@ fn step_toward(from: NetworkMode, to: NetworkMode) -> Option<NetworkMode> {
     forward.or_else(|| MODES.into_iter().rfind(|mode| to <= *mode && *mode < from))
 }
 
-pub async fn run(app: &App, args: &SwitchArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &SwitchArgs) -> Result<()> {
     let first = app.api.network_mode().await?;
     app.on_interrupt(format!(
         "the current step continues; to resume, run skein network switch {}",
@@ -90,11 +90,7 @@ pub async fn run(app: &App, args: &SwitchArgs) -> Result<(), Failure> {
 }
 
 /// Polls until nothing is pending, and prints each new reason.
-async fn wait(
-    app: &App,
-    args: &SwitchArgs,
-    pending: impl AsyncFn() -> Result<Option<String>, Failure>,
-) -> Result<(), Failure> {
+async fn wait(app: &App, args: &SwitchArgs, pending: impl AsyncFn() -> Result<Option<String>>) -> Result<()> {
     let (poller, mut shown) = (Poller::start(POLL_EVERY, args.wait_timeout), String::new());
     while let Some(message) = pending().await? {
         if message != shown {
@@ -114,7 +110,7 @@ async fn wait(
     Ok(())
 }
 
-async fn wait_until_accepted(app: &App, args: &SwitchArgs, mode: NetworkMode) -> Result<(), Failure> {
+async fn wait_until_accepted(app: &App, args: &SwitchArgs, mode: NetworkMode) -> Result<()> {
     wait(app, args, async || match app.api.set_network_mode(mode, true).await {
         Err(Failure::Refused(refusal)) if refusal.is_busy => Ok(Some(
             refusal.message.split_once(": ").map_or(&*refusal.message, |(_, reason)| reason).to_owned(),
@@ -124,7 +120,7 @@ async fn wait_until_accepted(app: &App, args: &SwitchArgs, mode: NetworkMode) ->
     .await
 }
 
-async fn wait_for_tunnel(app: &App, args: &SwitchArgs) -> Result<(), Failure> {
+async fn wait_for_tunnel(app: &App, args: &SwitchArgs) -> Result<()> {
     if args.force {
         return Ok(());
     }
@@ -148,7 +144,7 @@ async fn wait_for_tunnel(app: &App, args: &SwitchArgs) -> Result<(), Failure> {
     }).await
 }
 
-async fn check_shared_network_is_unused(app: &App) -> Result<(), Failure> {
+async fn check_shared_network_is_unused(app: &App) -> Result<()> {
     let conditions = app.api.node_conditions().await?.conditions;
     let uses = conditions.iter().filter(|condition| condition.r#type == "SharedNetworkInUse");
     let uses: BTreeSet<_> = uses.map(|condition| condition.message.as_str()).collect();

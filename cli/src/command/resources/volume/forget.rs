@@ -2,7 +2,7 @@
 
 use skein_proto::v1::ForgetVolumeBackupsRequest;
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// Delete all backups of a service that is no longer backed up
 ///
@@ -20,7 +20,7 @@ pub struct ForgetArgs {
     pub cluster_repository: bool,
 }
 
-pub(super) async fn run(app: &App, args: ForgetArgs) -> Result<(), Failure> {
+pub(super) async fn run(app: &App, args: ForgetArgs) -> Result<()> {
     let ForgetArgs { service, cluster_repository } = args;
     let which = service.as_ref().map_or_else(|| "on the nodes".to_owned(), |name| format!("of {name}"));
     let request = ForgetVolumeBackupsRequest { service: service.unwrap_or_default(), cluster_repository };

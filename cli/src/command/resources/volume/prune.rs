@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use skein_output::{node::name, text::printable};
 use skein_proto::v1::{DataKind, DataNeed, Node, RemoveVolumeRequest};
 
-use crate::{app::App, completion, failure::Failure};
+use crate::{app::App, completion, failure::Result};
 
 /// Delete the anonymous volumes that services have left behind
 ///
@@ -39,7 +39,7 @@ fn leftovers(node: &Node) -> impl Iterator<Item = (&str, &str)> {
         .map(|one| (one.source.as_str(), one.owner.as_str()))
 }
 
-pub(super) async fn run(app: &App, args: PruneArgs) -> Result<(), Failure> {
+pub(super) async fn run(app: &App, args: PruneArgs) -> Result<()> {
     let ids = match &args.node {
         Some(node) => vec![node.clone()],
         None => app.api.nodes().await?.into_iter().map(|node| node.id).collect(),

@@ -6,7 +6,7 @@ use skein_proto::v1::MoveDataRequest;
 use crate::{
     app::App,
     completion,
-    failure::Failure,
+    failure::Result,
     progress::{WaitArgs, moves, replacements},
 };
 
@@ -36,7 +36,7 @@ pub struct MoveArgs {
     live: bool,
 }
 
-pub async fn run(app: &App, args: MoveArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: MoveArgs) -> Result<()> {
     let MoveArgs { target, to, node, accept_storage_change, live } = args;
     let (to_node, node) = (to.clone(), node.unwrap_or_default());
     let request =

@@ -14,7 +14,7 @@ use super::{
     ProgressMeter, ended_early,
     stack::{self, StackRestoreArgs},
 };
-use crate::{app::App, completion, failure::Failure, time_argument};
+use crate::{app::App, completion, failure::Result, time_argument};
 
 /// Restore a replica's volumes from a backup, on the same node or another node
 ///
@@ -87,7 +87,7 @@ impl RestoreArgs {
     }
 }
 
-pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &RestoreArgs) -> Result<()> {
     let target = args.replica.as_deref().unwrap_or_default();
     if args.cancel {
         app.api.release_volumes(target).await?;
@@ -114,7 +114,7 @@ async fn service_of(app: &App, replica: &str) -> String {
     }
 }
 
-async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Failure> {
+async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<()> {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     let request = RestoreVolumeBackupRequest {
         replica: target.to_owned(),

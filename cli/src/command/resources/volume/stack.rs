@@ -14,7 +14,7 @@ use tonic::Code;
 use super::warn;
 use crate::{
     app::App,
-    failure::Failure,
+    failure::{Failure, Result},
     progress::moves::{action, wait},
     time_argument,
 };
@@ -50,7 +50,7 @@ pub(super) async fn is_meant(app: &App, name: &str, failure: &Failure) -> bool {
 
 /// # Errors
 /// When a replica was not saved.
-pub async fn back_up(app: &App, stack: &str, dry_run: bool) -> Result<(), Failure> {
+pub async fn back_up(app: &App, stack: &str, dry_run: bool) -> Result<()> {
     let request =
         BackUpStackRequest { stack: stack.to_owned(), validate_only: dry_run, ..Default::default() };
     let operation = app.api.back_up_stack(request).await?;
@@ -62,7 +62,7 @@ pub async fn back_up(app: &App, stack: &str, dry_run: bool) -> Result<(), Failur
 
 /// # Errors
 /// When no node can read the backups.
-pub async fn list(app: &App, stack: &str) -> Result<(), Failure> {
+pub async fn list(app: &App, stack: &str) -> Result<()> {
     let listed = app.api.stack_backups(stack).await?;
     warn(app, &listed.warnings);
     app.print_list(&listed.backups)
@@ -70,7 +70,7 @@ pub async fn list(app: &App, stack: &str) -> Result<(), Failure> {
 
 /// # Errors
 /// When the user declines, or a step fails.
-pub async fn restore(app: &App, stack: &str, args: &StackRestoreArgs, dry_run: bool) -> Result<(), Failure> {
+pub async fn restore(app: &App, stack: &str, args: &StackRestoreArgs, dry_run: bool) -> Result<()> {
     let mut request = RestoreStackRequest {
         stack: stack.to_owned(),
         from_stack: args.from.clone().unwrap_or_default(),
@@ -105,7 +105,7 @@ fn plan(operation: &Operation) -> String {
     format!("Steps:\n  {}\n", lines.join("\n  "))
 }
 
-fn finish(app: &App, operation: &Operation, done: &str) -> Result<(), Failure> {
+fn finish(app: &App, operation: &Operation, done: &str) -> Result<()> {
     for step in &operation.steps {
         step.notes
             .iter()

@@ -12,13 +12,13 @@ use skein_output::{
 };
 use skein_proto::v1::{Availability, DataKind, DataNeed, Liveness, Node, NodeData, VolumeBackup};
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Result};
 
 /// Prints how to restore such data, preferably on the node `to`. Returns the sources that have a backup.
 ///
 /// # Errors
 /// When the backups, services or nodes cannot be listed.
-pub async fn suggest_restores(app: &App, lost: &Node, to: Option<&str>) -> Result<BTreeSet<String>, Failure> {
+pub async fn suggest_restores(app: &App, lost: &Node, to: Option<&str>) -> Result<BTreeSet<String>> {
     let is_unused = |source: &&String| {
         lost.data.iter().all(|one| one.source != **source || one.need() == DataNeed::Removed)
     };

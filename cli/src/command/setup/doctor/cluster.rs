@@ -10,11 +10,11 @@ use skein_proto::v1::{Member, MemberHealth};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::CALL_TIMEOUT;
-use crate::{app::App, failure::Failure, progress::probes};
+use crate::{app::App, failure::Result, progress::probes};
 
 /// # Errors
 /// When no master reports its status.
-pub(super) async fn check(app: &App) -> Result<Vec<CheckResult>, Failure> {
+pub(super) async fn check(app: &App) -> Result<Vec<CheckResult>> {
     let status = app.api.cluster_status().await?;
     if !status.leader.is_empty() {
         // The diagnosis reports why these reads fail.

@@ -8,13 +8,13 @@ use std::{
 
 use tokio::process::Command;
 
-use crate::{failure::Failure, terminal::Terminal};
+use crate::{failure::Result, terminal::Terminal};
 
 /// With `--workspace`, Cargo selects the same features as for `cargo run`, and reuses the compiled dependencies.
 const BUILD: &str = "build --workspace --bin skein-master --bin skein-agent --bin skein-volumes";
 
 /// Looks in the same directory as this binary, and then in `PATH`.
-pub fn find(program: &str) -> Result<PathBuf, Failure> {
+pub fn find(program: &str) -> Result<PathBuf> {
     let beside = env::current_exe().ok().map(|own| own.with_file_name(program));
     let search = env::var_os("PATH").unwrap_or_default();
     let mut candidates =
@@ -27,7 +27,7 @@ pub fn find(program: &str) -> Result<PathBuf, Failure> {
 }
 
 /// Does nothing unless `cargo run` has started this process.
-pub async fn build(terminal: &Terminal, environment: &BTreeMap<String, String>) -> Result<(), Failure> {
+pub async fn build(terminal: &Terminal, environment: &BTreeMap<String, String>) -> Result<()> {
     let own = env::current_exe().unwrap_or_default();
     let directory = own.parent().unwrap_or(&own);
     let Some(mut cargo) = build_command(environment, directory) else { return Ok(()) };

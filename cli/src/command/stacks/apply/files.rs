@@ -7,17 +7,16 @@ use skein_compose::{Stack, StackFile};
 use skein_proto::v1;
 use tonic::Code;
 
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+};
 
 /// Returns the `configs` of the stack that do not exist yet.
 ///
 /// # Errors
 /// When a config exists with different content. The error includes its location in the file.
-pub async fn missing_configs(
-    app: &App,
-    stack: &Stack,
-    configs: &[StackFile],
-) -> Result<Vec<ConfigSpec>, Failure> {
+pub async fn missing_configs(app: &App, stack: &Stack, configs: &[StackFile]) -> Result<Vec<ConfigSpec>> {
     let (mut missing, mut refused) = (Vec::new(), Vec::new());
     for config in configs {
         match app.api.config(&config.spec.name).await {
@@ -31,7 +30,7 @@ pub async fn missing_configs(
     if refused.is_empty() { Ok(missing) } else { Err(Failure::File(refused)) }
 }
 
-pub async fn create_configs(app: &App, missing: &[ConfigSpec]) -> Result<(), Failure> {
+pub async fn create_configs(app: &App, missing: &[ConfigSpec]) -> Result<()> {
     for spec in missing {
         match app.api.create_config(v1::ConfigSpec::from(&spec.deployed())).await {
             Ok(made) => app.print_done(&made, &format!("config {} created", spec.name))?,
@@ -51,7 +50,7 @@ pub async fn set_secrets<'a>(
     app: &App,
     stack: &Stack,
     secrets: &'a [StackFile],
-) -> Result<Vec<&'a ConfigSpec>, Failure> {
+) -> Result<Vec<&'a ConfigSpec>> {
     let mut deferred = Vec::new();
     for StackFile { spec, .. } in secrets {
         let is_used = stack.services.iter().any(|service| service.spec.uses_secret(&spec.name));

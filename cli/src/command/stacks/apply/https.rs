@@ -16,7 +16,7 @@ use super::options::DeploymentOptions;
 use crate::{
     app::App,
     command::resources::certificate::{outcome, wait_for_orders},
-    failure::Failure,
+    failure::{Failure, Result},
 };
 
 /// An order usually takes a few seconds.
@@ -37,7 +37,7 @@ fn automatic_hosts(stack: &Stack) -> BTreeSet<&str> {
 }
 
 /// Validates the certificates that the stack defines. The masters see them only after the first change.
-pub fn check_files(stack: &Stack) -> Result<(), Failure> {
+pub fn check_files(stack: &Stack) -> Result<()> {
     let mut errors = Vec::new();
     for service in &stack.services {
         for (field, tls) in tls_fields(service) {
@@ -58,7 +58,7 @@ pub fn check_files(stack: &Stack) -> Result<(), Failure> {
 }
 
 /// Sets `acme.agree` if the stack needs it and the user agrees, with the flag or at a prompt.
-pub async fn agree_to_terms(app: &App, stack: &Stack, has_flag: bool) -> Result<(), Failure> {
+pub async fn agree_to_terms(app: &App, stack: &Stack, has_flag: bool) -> Result<()> {
     if automatic_hosts(stack).is_empty() {
         return Ok(());
     }
@@ -111,7 +111,7 @@ async fn warn_of_invalid_certificates(app: &App, stack: &Stack) {
 
 /// Waits for automatic certificates. Unless they are required, a failure is only a warning, because the DNS record may
 /// follow the deployment.
-pub async fn report(app: &App, stack: &Stack, options: &DeploymentOptions) -> Result<(), Failure> {
+pub async fn report(app: &App, stack: &Stack, options: &DeploymentOptions) -> Result<()> {
     warn_of_invalid_certificates(app, stack).await;
     let hosts = automatic_hosts(stack);
     if hosts.is_empty() {

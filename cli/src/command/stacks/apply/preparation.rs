@@ -15,7 +15,7 @@ use skein_proto::v1::{Node, Service};
 use super::{https, sealed, size_limit};
 use crate::{
     app::App,
-    failure::Failure,
+    failure::{Failure, Result},
     images,
     transfer::{self, HomeOptions, SettledHome},
 };
@@ -50,8 +50,8 @@ pub async fn prepare(
     app: &App,
     stack: &mut Stack,
     options: PreparationOptions,
-    pin_images: impl AsyncFn(&mut Stack, &[Service]) -> Result<(), Failure>,
-) -> Result<Prepared, Failure> {
+    pin_images: impl AsyncFn(&mut Stack, &[Service]) -> Result<()>,
+) -> Result<Prepared> {
     size_limit::check_specs(stack)?;
     https::check_files(stack)?;
     let mut checkout = Checkout { app, options, pin_images, prepared: Prepared::default() };
@@ -64,11 +64,11 @@ pub async fn prepare(
 
 impl<PinImages> PreparationSite for Checkout<'_, PinImages>
 where
-    PinImages: AsyncFn(&mut Stack, &[Service]) -> Result<(), Failure>,
+    PinImages: AsyncFn(&mut Stack, &[Service]) -> Result<()>,
 {
     type Error = Failure;
 
-    async fn adapt(&mut self, stack: &mut Stack) -> Result<(), Failure> {
+    async fn adapt(&mut self, stack: &mut Stack) -> Result<()> {
         let (app, required) = (self.app, stack.required_facts());
         self.prepared.known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
         let nodes = if required.node_roles { app.api.nodes().await? } else { Vec::new() };
@@ -87,7 +87,7 @@ where
         result.map_err(Failure::File)
     }
 
-    async fn settle_home(&mut self, stack: &mut Stack) -> Result<(), Failure> {
+    async fn settle_home(&mut self, stack: &mut Stack) -> Result<()> {
         let (PreparationOptions { home, deploys, prune, .. }, known) = (self.options, &self.prepared.known);
         // This checkout may be the home of the source, whose files a copy must not mount.
         if known.iter().any(|service| service.copy.is_some()) {
@@ -101,7 +101,7 @@ where
         Ok(())
     }
 
-    async fn settle_files(&mut self, stack: &mut Stack) -> Result<(), Failure> {
+    async fn settle_files(&mut self, stack: &mut Stack) -> Result<()> {
         if self.options.dry_run {
             Box::pin(transfer::preview_files(self.app, stack)).await?;
         } else {
@@ -111,12 +111,12 @@ where
         Ok(())
     }
 
-    async fn pin_images(&mut self, stack: &mut Stack) -> Result<(), Failure> {
+    async fn pin_images(&mut self, stack: &mut Stack) -> Result<()> {
         Box::pin((self.pin_images)(stack, &self.prepared.known)).await
     }
 }
 
-pub async fn used_ports(app: &App) -> Result<BTreeSet<u16>, Failure> {
+pub async fn used_ports(app: &App) -> Result<BTreeSet<u16>> {
     Ok(free_ports::used_by(images::deployed_specs(&app.api.services(&[]).await?).values()))
 }
 

@@ -6,7 +6,7 @@ use skein_compose::Stack;
 use skein_proto::v1::{CloneStackRequest, DeployStackRequest, RenewalOptions};
 
 use super::{options::DeploymentOptions, size_limit, transaction};
-use crate::{app::App, failure::Failure, progress::copies};
+use crate::{app::App, failure::Result, progress::copies};
 
 /// Does nothing without `--rehearse`. `stack` has its images and files.
 pub async fn rehearse(
@@ -14,7 +14,7 @@ pub async fn rehearse(
     stack: &Stack,
     options: &DeploymentOptions,
     renewal: Option<RenewalOptions>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     if !options.rehearsal.rehearse {
         return Ok(());
     }

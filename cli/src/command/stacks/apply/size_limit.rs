@@ -10,7 +10,7 @@ use skein_compose::{Stack, StackFile};
 use skein_output::text::bytes;
 use skein_proto::{MAX_DEPLOYMENT_BYTES, v1};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 
 /// The margin is for the request ID and an etag.
 const LIMIT: usize = MAX_DEPLOYMENT_BYTES - 256;
@@ -25,7 +25,7 @@ pub struct Overflow {
 }
 
 /// Fails before a command builds or sends anything for a stack that cannot be deployed.
-pub fn check_specs(stack: &Stack) -> Result<(), Failure> {
+pub fn check_specs(stack: &Stack) -> Result<()> {
     let size: usize = stack.services.iter().map(|one| v1::ServiceSpec::from(&one.spec).encoded_len()).sum();
     if size > LIMIT { Err(too_large(stack, size)) } else { Ok(()) }
 }
@@ -44,7 +44,7 @@ fn too_large(stack: &Stack, size: usize) -> Failure {
 ///
 /// # Errors
 /// When the request is too large even without them.
-pub fn fit(stack: &Stack, request: &mut v1::DeployStackRequest) -> Result<Overflow, Failure> {
+pub fn fit(stack: &Stack, request: &mut v1::DeployStackRequest) -> Result<Overflow> {
     let (mut overflow, mut size) = (Overflow::default(), request.encoded_len());
     if size <= LIMIT {
         return Ok(overflow);

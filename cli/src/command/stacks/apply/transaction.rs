@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     app::App,
-    failure::{ApiRejection, Failure},
+    failure::{ApiRejection, Failure, Result},
 };
 
 /// The reason with which a deployment is rejected after a concurrent change.
@@ -27,7 +27,7 @@ pub async fn submit(
     app: &App,
     stack: &Stack,
     options: v1::DeployStackRequest,
-) -> Result<v1::DeployStackResponse, Failure> {
+) -> Result<v1::DeployStackResponse> {
     let response = Box::pin(send(app, stack, options)).await?;
     for warning in &response.warnings {
         app.terminal.print_stderr(&printable(&stack.locate_warning(warning).to_string()));
@@ -44,7 +44,7 @@ pub async fn etag_of(
     stack: &Stack,
     known: &[v1::Service],
     options: v1::DeployStackRequest,
-) -> Result<String, Failure> {
+) -> Result<String> {
     let trial = v1::DeployStackRequest { validate_only: true, ..options };
     let etag = Box::pin(send(app, stack, trial)).await?.plan_etag;
     // The etag covers the changes from now on, and this comparison the earlier ones.
@@ -90,7 +90,7 @@ pub async fn send(
     app: &App,
     stack: &Stack,
     options: v1::DeployStackRequest,
-) -> Result<v1::DeployStackResponse, Failure> {
+) -> Result<v1::DeployStackResponse> {
     let mut request = request_for(stack, options);
     let overflow = size_limit::fit(stack, &mut request)?;
     let mut response = if overflow.configs.is_empty() && overflow.secrets.is_empty() {
@@ -112,7 +112,7 @@ async fn send_in_parts(
     stack: &Stack,
     mut request: v1::DeployStackRequest,
     overflow: &Overflow,
-) -> Result<v1::DeployStackResponse, Failure> {
+) -> Result<v1::DeployStackResponse> {
     let missing = files::missing_configs(app, stack, &overflow.configs).await?;
     let stored = match app.api.secrets().await {
         Err(failure) if files::lacks_cluster_key(&failure) => Vec::new(),
@@ -161,11 +161,7 @@ fn refer_to_stored(request: &mut v1::DeployStackRequest, configs: &[&str], secre
     }
 }
 
-async fn call(
-    app: &App,
-    stack: &Stack,
-    request: v1::DeployStackRequest,
-) -> Result<v1::DeployStackResponse, Failure> {
+async fn call(app: &App, stack: &Stack, request: v1::DeployStackRequest) -> Result<v1::DeployStackResponse> {
     let defined = |files: &[v1::ConfigSpec]| Vec::from_iter(files.iter().map(|one| one.name.clone()));
     let (configs, secrets) = (defined(&request.configs), defined(&request.secrets));
     match app.api.deploy_stack(request).await {

@@ -6,7 +6,7 @@ use skein_compose::Stack;
 
 use crate::{
     app::App,
-    failure::Failure,
+    failure::{Failure, Result},
     images::{self, docker},
     project::Project,
 };
@@ -63,7 +63,7 @@ pub struct RegistryPushArgs {
     include_deps: bool,
 }
 
-pub async fn run(app: &App, project: &Project, args: &BuildArgs, dry_run: bool) -> Result<(), Failure> {
+pub async fn run(app: &App, project: &Project, args: &BuildArgs, dry_run: bool) -> Result<()> {
     let mut stack = project.read(app, &args.names, args.with_dependencies)?;
     let names = args.push.then(|| registry_names(&stack)).transpose()?;
     let bases = stack.base_builds.values_mut().map(|(_, build)| build);
@@ -78,17 +78,12 @@ pub async fn run(app: &App, project: &Project, args: &BuildArgs, dry_run: bool) 
     if let Some(names) = names { push_all(app, &names, false, dry_run).await } else { Ok(()) }
 }
 
-pub async fn push(
-    app: &App,
-    project: &Project,
-    args: &RegistryPushArgs,
-    dry_run: bool,
-) -> Result<(), Failure> {
+pub async fn push(app: &App, project: &Project, args: &RegistryPushArgs, dry_run: bool) -> Result<()> {
     let names = registry_names(&project.read(app, &args.names, args.include_deps)?)?;
     push_all(app, &names, args.ignore_push_failures, dry_run).await
 }
 
-fn registry_names(stack: &Stack) -> Result<BTreeSet<String>, Failure> {
+fn registry_names(stack: &Stack) -> Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for service in &stack.services {
         let Some(build) = service.build.as_ref().filter(|build| !build.is_unnamed) else { continue };
@@ -104,12 +99,7 @@ fn registry_names(stack: &Stack) -> Result<BTreeSet<String>, Failure> {
     Ok(names)
 }
 
-async fn push_all(
-    app: &App,
-    names: &BTreeSet<String>,
-    ignores_failures: bool,
-    dry_run: bool,
-) -> Result<(), Failure> {
+async fn push_all(app: &App, names: &BTreeSet<String>, ignores_failures: bool, dry_run: bool) -> Result<()> {
     if names.is_empty() {
         app.terminal.note("nothing to push: no selected service has both build and image");
     }

@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use skein_compose::canonical::CanonicalOptions;
 use skein_output::{self as output, OutputFormat, yaml::YamlStyle};
 
-use crate::{app::App, failure::Failure, project::Project};
+use crate::{app::App, failure::Result, project::Project};
 
 /// Scripts search Docker Compose's YAML for adjacent lines, such as `target` and `published`.
 const FIRST_KEYS: &[(&str, &[&str])] = &[
@@ -66,7 +66,7 @@ pub struct ConfigArgs {
     output_file: Option<PathBuf>,
 }
 
-pub fn run(app: &App, mut project: Project, args: &ConfigArgs) -> Result<(), Failure> {
+pub fn run(app: &App, mut project: Project, args: &ConfigArgs) -> Result<()> {
     // These also work if no service is active.
     let text = if args.profiles {
         lines(&project.profiles()?)
@@ -85,7 +85,7 @@ pub fn run(app: &App, mut project: Project, args: &ConfigArgs) -> Result<(), Fai
     }
 }
 
-fn document(app: &App, project: &Project, args: &ConfigArgs) -> Result<String, Failure> {
+fn document(app: &App, project: &Project, args: &ConfigArgs) -> Result<String> {
     let is_json = args.format == "json" || app.format == OutputFormat::Json;
     let is_raw = args.no_interpolate;
     // Only the specs have the names of the images that are built.

@@ -20,7 +20,7 @@ use crate::{
         cp::{self, CopyLocation},
         exec,
     },
-    failure::Failure,
+    failure::{Failure, Result},
     project::Project,
 };
 
@@ -133,7 +133,7 @@ pub async fn running(
     project: &Project,
     key: &String,
     index: Option<u32>,
-) -> Result<Vec<Instance>, Failure> {
+) -> Result<Vec<Instance>> {
     let mut found = running_in(app, project, slice::from_ref(key)).await?;
     found.retain(|one| index.is_none_or(|index| one.slot == index));
     if found.is_empty() {
@@ -147,11 +147,11 @@ pub fn not_running(key: &str, index: Option<u32>) -> Failure {
     failed!("{replica}{key} is not running\nnext: skein compose ps -a {key}")
 }
 
-async fn running_in(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>, Failure> {
+async fn running_in(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>> {
     Ok(all_of(app, project, keys).await?.into_iter().filter(ps::is_up).collect())
 }
 
-pub async fn all_of(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>, Failure> {
+pub async fn all_of(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>> {
     let mut found = Vec::new();
     for service in project.existing(app, keys).await? {
         found.extend(ps::containers(app, &service).await?);
@@ -159,7 +159,7 @@ pub async fn all_of(app: &App, project: &Project, keys: &[String]) -> Result<Vec
     Ok(found)
 }
 
-pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<(), Failure> {
+pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<()> {
     let ExecArgs { replica, command, detach, mut process, terminal } = args;
     let mut target = replica.target(project);
     if app.conventions.keeps_runs && replica.index.is_none() {
@@ -183,7 +183,7 @@ pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<(), Fa
     exec::connect(app, start).await.map(drop)
 }
 
-pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<(), Failure> {
+pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<()> {
     attach::run(app, attach::AttachArgs { target: args.replica.target(project), no_stdin: args.no_stdin })
         .await
 }
@@ -202,7 +202,7 @@ fn replicas_for_copy<'a>(
     all: &'a [Instance],
     index: Option<u32>,
     most: usize,
-) -> Result<Vec<&'a Instance>, Failure> {
+) -> Result<Vec<&'a Instance>> {
     let selected: Vec<_> = all.iter().filter(|one| index.is_none_or(|index| one.slot == index)).collect();
     let mut found = Vec::new();
     for replica in selected.chunk_by(|one, other| one.name == other.name).take(most) {
@@ -221,7 +221,7 @@ fn replicas_for_copy<'a>(
 }
 
 /// Creates the containers that a stopped service lacks. Reports what delays or prevents that.
-pub async fn create_missing(app: &App, project: &Project, service: &v1::Service) -> Result<(), Failure> {
+pub async fn create_missing(app: &App, project: &Project, service: &v1::Service) -> Result<()> {
     if !service.stopped {
         return Ok(());
     }
@@ -245,7 +245,7 @@ pub async fn create_missing(app: &App, project: &Project, service: &v1::Service)
     }
 }
 
-pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failure> {
+pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<()> {
     if let Some(key) = args.service(app)
         && let Some(job) =
             project.existing(app, &[key.to_owned()]).await?.pop().filter(|one| one.schedule.is_some())
@@ -285,7 +285,7 @@ pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failu
     Ok(())
 }
 
-pub async fn top(app: &App, project: &Project, args: &TopArgs) -> Result<(), Failure> {
+pub async fn top(app: &App, project: &Project, args: &TopArgs) -> Result<()> {
     let mut lines = Vec::new();
     for one in running_in(app, project, &args.names).await? {
         let stream = ContainerStream::open(app, &one.id, ConnectTo::Processes(v1::ProcessList {})).await;

@@ -28,7 +28,7 @@ use crate::{
         stacks::apply::{self, DeploymentOptions, PreparationOptions, Prepared, transaction},
         workloads::service::parse_scale,
     },
-    failure::Failure,
+    failure::{Failure, Result},
     images::{self, spec_of},
     progress::WaitArgs,
     project::Project,
@@ -113,7 +113,7 @@ impl DeployArgs {
     }
 
     /// Reads the selected services, with the replica counts of `--scale`.
-    pub fn read(&self, app: &App, project: &Project) -> Result<Stack, Failure> {
+    pub fn read(&self, app: &App, project: &Project) -> Result<Stack> {
         let mut stack = project.read(app, &self.names, !self.no_deps)?;
         if !self.names.is_empty() {
             stack.withhold_unused_secrets();
@@ -132,7 +132,7 @@ impl DeployArgs {
 
     /// After a policy is removed, a deployment keeps the autoscaler's last count if the declared one has not changed.
     /// Returns the services that had to be scaled.
-    pub async fn enforce_scale(&self, app: &App, stack: &Stack) -> Result<Vec<Service>, Failure> {
+    pub async fn enforce_scale(&self, app: &App, stack: &Stack) -> Result<Vec<Service>> {
         let mut scaled = Vec::new();
         for own in stack.services.iter().filter(|one| self.scale.iter().any(|(key, _)| *key == one.key)) {
             let Some(count) = own.spec.replicas().filter(|_| !own.spec.has_active_policy()) else { continue };
@@ -146,7 +146,7 @@ impl DeployArgs {
 
     /// A deployment keeps the number of replicas that the autoscaler has chosen, so it would ignore `--scale`.
     /// As with Docker Compose, `container_name` keeps a second replica away from the data of the first.
-    pub fn check_scale(&self, stack: &Stack, deployed: &[Service]) -> Result<(), Failure> {
+    pub fn check_scale(&self, stack: &Stack, deployed: &[Service]) -> Result<()> {
         let is_autoscaled = |spec: &ServiceSpec| {
             spec.autoscale.as_ref().is_some_and(|policy| policy.mode != AutoscaleMode::Off)
         };
@@ -180,12 +180,7 @@ pub fn find<'a>(deployed: &'a [Service], wanted: &str) -> Option<&'a Service> {
 }
 
 /// Gives the stack its files and images, and returns the services that it has in the cluster.
-pub async fn prepare(
-    app: &App,
-    stack: &mut Stack,
-    args: &DeployArgs,
-    dry_run: bool,
-) -> Result<Vec<Service>, Failure> {
+pub async fn prepare(app: &App, stack: &mut Stack, args: &DeployArgs, dry_run: bool) -> Result<Vec<Service>> {
     let follows = args.names.is_empty() && !args.no_recreate && !args.is_for_run;
     let home = HomeOptions {
         moves: args.move_home,
@@ -213,7 +208,7 @@ async fn pin_images(
     known: &[Service],
     args: &DeployArgs,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let is_recovery = app.api.status().await?.recovery_open;
     let build = match args {
         DeployArgs { build: true, .. } => BuildWhen::Always,
@@ -249,7 +244,7 @@ async fn preview_images(
     known: &[Service],
     build: BuildWhen,
     resolve: ResolveWhen,
-) -> Result<(), Failure> {
+) -> Result<()> {
     if build != BuildWhen::Always {
         images::local::follow_tags(app, stack, true).await?;
     }
@@ -270,12 +265,7 @@ async fn preview_images(
 }
 
 /// The services that `create` leaves stopped: all but the running ones that keep their containers.
-pub async fn to_stop(
-    app: &App,
-    stack: &Stack,
-    known: &[Service],
-    args: &DeployArgs,
-) -> Result<Vec<String>, Failure> {
+pub async fn to_stop(app: &App, stack: &Stack, known: &[Service], args: &DeployArgs) -> Result<Vec<String>> {
     let mut trial = stack.clone();
     apply_flags(&mut trial, known, args);
     omit(&mut trial, &mode_changes::find_all(stack, known));
@@ -324,7 +314,7 @@ pub async fn submit(
     args: &DeployArgs,
     options: &DeploymentOptions,
     starts: bool,
-) -> Result<Option<Deployment>, Failure> {
+) -> Result<Option<Deployment>> {
     apply_flags(stack, &known, args);
     let wire = |(service, dependency)| RestartDependency { service, dependency };
     let renewal = RenewalOptions {

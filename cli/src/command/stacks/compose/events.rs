@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::{
     app::App,
-    failure::Failure,
+    failure::Result,
     project::Project,
     time_argument,
     watch::{EventsSubject, ResumableWatch, WatchUpdate},
@@ -35,7 +35,7 @@ pub struct EventsArgs {
     until: Option<SystemTime>,
 }
 
-pub async fn run(app: &App, project: &Project, args: &EventsArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, project: &Project, args: &EventsArgs) -> Result<()> {
     project.existing(app, &args.names).await?;
     let mut last = match args.since {
         Some(_) => 0,

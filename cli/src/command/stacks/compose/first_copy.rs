@@ -14,7 +14,7 @@ use super::{
 use crate::{
     app::App,
     command::stacks::apply::{self, DeploymentOptions},
-    failure::Failure,
+    failure::Result,
     images::spec_of,
     project::Project,
 };
@@ -24,7 +24,7 @@ fn lacks_replicas(deployed: Option<&Service>) -> bool {
 }
 
 /// Whether a copy requires [`create`].
-pub async fn is_needed(app: &App, project: &Project, key: &str) -> Result<bool, Failure> {
+pub async fn is_needed(app: &App, project: &Project, key: &str) -> Result<bool> {
     if !lacks_replicas(project.existing(app, &[key.to_owned()]).await?.first()) {
         return Ok(false);
     }
@@ -38,7 +38,7 @@ pub async fn is_needed(app: &App, project: &Project, key: &str) -> Result<bool, 
 }
 
 /// Like `skein compose create`, without the dependencies.
-pub async fn create(app: &App, project: &Project, key: &str) -> Result<(), Failure> {
+pub async fn create(app: &App, project: &Project, key: &str) -> Result<()> {
     // Standard output may carry an archive.
     app.report_to_stderr();
     let args = DeployArgs { names: vec![key.to_owned()], is_for_run: true, ..DeployArgs::default() };

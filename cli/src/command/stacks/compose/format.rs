@@ -3,10 +3,10 @@
 use serde_json::Value;
 use skein_output::{table, text::printable};
 
-use crate::failure::Failure;
+use crate::failure::Result;
 
 /// Formats objects. `json` gives one per line, and `table` has the fields in `columns`.
-pub fn render(format: &str, columns: &[&str], rows: &[Value]) -> Result<String, Failure> {
+pub fn render(format: &str, columns: &[&str], rows: &[Value]) -> Result<String> {
     let template = match format {
         "json" => "{{json .}}".to_owned(),
         "table" | "pretty" => format!("table {{{{.{}}}}}", columns.join("}}\t{{.")),
@@ -15,7 +15,7 @@ pub fn render(format: &str, columns: &[&str], rows: &[Value]) -> Result<String, 
     let table = template.strip_prefix("table").map(str::trim_start);
     let lines =
         rows.iter().map(|row| Ok(fill(table.unwrap_or(&template), |action| evaluate(action, row))? + "\n"));
-    let text = lines.collect::<Result<String, Failure>>()?;
+    let text = lines.collect::<Result<String>>()?;
     let Some(template) = table else { return Ok(text) };
     let titles = fill(template, |action| Some(action.rsplit('.').next()?.to_uppercase()))?;
     Ok(align(&format!("{titles}\n{text}")))
@@ -28,7 +28,7 @@ pub fn align(text: &str) -> String {
     rows.iter().map(|row| table::line(row, &widths, None)).collect()
 }
 
-fn fill(mut template: &str, value: impl Fn(&str) -> Option<String>) -> Result<String, Failure> {
+fn fill(mut template: &str, value: impl Fn(&str) -> Option<String>) -> Result<String> {
     let mut text = String::new();
     while let Some((before, rest)) = template.split_once("{{") {
         let found = rest.split_once("}}").and_then(|(action, after)| Some((value(action.trim())?, after)));

@@ -6,7 +6,7 @@ use skein_compose::STACK_LABEL;
 use skein_output::service::{StackSummary, is_run, stack};
 
 use super::{deploy, format, ps};
-use crate::{app::App, failure::Failure, images::spec_of, project::Project};
+use crate::{app::App, failure::Result, images::spec_of, project::Project};
 
 /// List projects
 #[derive(Debug, clap::Args)]
@@ -69,7 +69,7 @@ pub struct PortArgs {
     index: Option<u32>,
 }
 
-pub async fn ls(app: &App, args: &ProjectListArgs) -> Result<(), Failure> {
+pub async fn ls(app: &App, args: &ProjectListArgs) -> Result<()> {
     let services = app.api.services(&[(STACK_LABEL, "")]).await?;
     let mut stacks = StackSummary::of(&services);
     stacks.retain(|one| args.filter.as_ref().is_none_or(|text| one.name.contains(text)));
@@ -91,7 +91,7 @@ pub async fn ls(app: &App, args: &ProjectListArgs) -> Result<(), Failure> {
     Ok(app.terminal.print_line(&stacks.iter().map(row).collect::<Value>().to_string())?)
 }
 
-pub async fn images(app: &App, project: &Project, args: &ImagesArgs) -> Result<(), Failure> {
+pub async fn images(app: &App, project: &Project, args: &ImagesArgs) -> Result<()> {
     let mut rows = Vec::new();
     for service in project.existing(app, &args.names).await? {
         for one in ps::containers(app, &service).await? {
@@ -113,7 +113,7 @@ pub async fn images(app: &App, project: &Project, args: &ImagesArgs) -> Result<(
     })?)
 }
 
-pub async fn volumes(app: &App, project: &Project, args: &VolumesArgs) -> Result<(), Failure> {
+pub async fn volumes(app: &App, project: &Project, args: &VolumesArgs) -> Result<()> {
     let services = project.existing(app, &args.names).await?;
     let is_selected = |replica: &String| {
         replica.rsplit_once('.').is_some_and(|(service, _)| deploy::find(&services, service).is_some())
@@ -129,7 +129,7 @@ pub async fn volumes(app: &App, project: &Project, args: &VolumesArgs) -> Result
     Ok(app.terminal.print(&format::render(template, &["Node", "Name"], &rows)?)?)
 }
 
-pub async fn port(app: &App, project: &Project, args: &PortArgs) -> Result<(), Failure> {
+pub async fn port(app: &App, project: &Project, args: &PortArgs) -> Result<()> {
     let PortArgs { service: key, port, protocol, index } = args;
     let slot = super::containers::running(app, project, key, *index).await?.first().map_or(1, |one| one.slot);
     let name = project.service_name(key);

@@ -9,7 +9,7 @@ use skein_output::{instance, service::name};
 use skein_proto::v1::{JobPhase, Phase, RunOneOffRequest, Service};
 use tokio::time::timeout;
 
-use crate::{app::App, command::containers::run, failure::Failure, project::Project};
+use crate::{app::App, command::containers::run, failure::Result, project::Project};
 
 const CREATED_WITHIN: Duration = Duration::from_mins(10);
 
@@ -17,8 +17,8 @@ const CREATED_WITHIN: Duration = Duration::from_mins(10);
 pub async fn with_container(
     app: &App,
     job: &Service,
-    copy: impl AsyncFnOnce(&str) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    copy: impl AsyncFnOnce(&str) -> Result<()>,
+) -> Result<()> {
     let request = RunOneOffRequest { service: job.id.clone(), attached: true, ..Default::default() };
     let idle = Box::pin(run::start(app, request)).await?;
     let copied = async {
@@ -37,7 +37,7 @@ pub async fn with_container(
 }
 
 /// Until a run has used the job's volumes, the next one could start on another node, without the copied files.
-pub async fn check_has_run(app: &App, project: &Project, job: &Service) -> Result<(), Failure> {
+pub async fn check_has_run(app: &App, project: &Project, job: &Service) -> Result<()> {
     let has_completed = |run: &Service| {
         run.owner_id == job.id && run.job.as_ref().is_some_and(|own| own.phase() == JobPhase::Completed)
     };

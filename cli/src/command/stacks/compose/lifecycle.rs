@@ -32,7 +32,7 @@ use super::{activity::is_active, outcome, ps};
 use crate::{
     app::App,
     command::stacks::stack,
-    failure::{Failure, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoalReason},
     images::{docker, spec_of},
     progress::{self, WaitArgs, WaitGoal},
     project::Project,
@@ -41,12 +41,7 @@ use crate::{
     transfer,
 };
 
-pub async fn stop(
-    app: &App,
-    project: &Project,
-    keys: &[String],
-    timeout: StopTimeout,
-) -> Result<(), Failure> {
+pub async fn stop(app: &App, project: &Project, keys: &[String], timeout: StopTimeout) -> Result<()> {
     stop_selected(app, project, keys, timeout, false).await
 }
 
@@ -56,7 +51,7 @@ async fn stop_selected(
     keys: &[String],
     timeout: StopTimeout,
     with_orphans: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let SelectedServices { deployed: services, orphans } = select(app, project, keys, with_orphans).await?;
     if services.is_empty() {
         return Ok(());
@@ -71,7 +66,7 @@ async fn stop_selected(
     follow(app, &stopped, "stopping", &wait_for_stops(&services, timeout)).await
 }
 
-pub async fn kill(app: &App, project: &Project, args: &KillArgs) -> Result<(), Failure> {
+pub async fn kill(app: &App, project: &Project, args: &KillArgs) -> Result<()> {
     if args.signal == Signal::KILL {
         return stop_selected(app, project, &args.names, StopTimeout::KILL, args.remove_orphans).await;
     }
@@ -88,7 +83,7 @@ pub async fn kill(app: &App, project: &Project, args: &KillArgs) -> Result<(), F
     result
 }
 
-pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(), Failure> {
+pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<()> {
     let (mut stack, services) = selection(app, project, &args.names, true).await?;
     project.deployed(app, &args.names).await?;
     if services.is_empty() {
@@ -115,7 +110,7 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
 }
 
 /// Returns the services that were not running. The files of `stack` must have been sent.
-pub async fn request_start(app: &App, stack: &Stack, services: &[Service]) -> Result<Vec<Service>, Failure> {
+pub async fn request_start(app: &App, stack: &Stack, services: &[Service]) -> Result<Vec<Service>> {
     let request = v1::StartStackRequest {
         stack: stack.name.clone(),
         services: names(services),
@@ -141,7 +136,7 @@ fn warn_of_missing_replicas(app: &App, stack: &Stack, deployed: &[Service], star
 }
 
 /// Adds the running sidecars that would otherwise stay down, because they lose a namespace and are never restarted.
-async fn with_sidecars(app: &App, project: &Project, keys: &[String]) -> Result<Vec<String>, Failure> {
+async fn with_sidecars(app: &App, project: &Project, keys: &[String]) -> Result<Vec<String>> {
     let mut all = keys.to_vec();
     for spec in project.deployed(app, &[]).await?.iter().filter(|one| is_active(one)).filter_map(spec_of) {
         let is_sidecar =
@@ -154,7 +149,7 @@ async fn with_sidecars(app: &App, project: &Project, keys: &[String]) -> Result<
     Ok(all)
 }
 
-pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result<(), Failure> {
+pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result<()> {
     let mut keys = args.names.clone();
     if !args.no_deps && project.has_files() {
         keys.extend(dependents(&project.read_quietly(&keys)?, &keys));
@@ -203,7 +198,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     edited_files::check(&stack, &restarted, &edited)
 }
 
-pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), Failure> {
+pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<()> {
     let SelectedServices { deployed: mut services, orphans } =
         select(app, project, &args.names, args.remove_orphans).await?;
     // A request without services removes the whole stack.
@@ -270,7 +265,7 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
 }
 
 /// The selected services as the files declare them. Without files, the deployment does.
-async fn declared(app: &App, project: &Project, args: &DownArgs) -> Result<Stack, Failure> {
+async fn declared(app: &App, project: &Project, args: &DownArgs) -> Result<Stack> {
     let keys = &args.names;
     if project.has_files() {
         return project.read(app, keys, false);
@@ -305,7 +300,7 @@ async fn remove_local_images(app: &App, built: Vec<String>, pushed: &[v1::Image]
     }
 }
 
-pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failure> {
+pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<()> {
     let request = |services| v1::RemoveStackRequest {
         stack: project.stack.clone(),
         services,
@@ -335,7 +330,7 @@ async fn selection(
     project: &Project,
     keys: &[String],
     with_dependencies: bool,
-) -> Result<(Stack, Vec<Service>), Failure> {
+) -> Result<(Stack, Vec<Service>)> {
     if !project.has_files() {
         return Ok((Stack::without_files(&project.stack), project.deployed(app, keys).await?));
     }
@@ -376,7 +371,7 @@ async fn follow_start(
     services: &[Service],
     activity: &str,
     wait: &WaitArgs,
-) -> Result<(), Failure> {
+) -> Result<()> {
     use UnmetGoalReason::{InstancesFailed, JobFailed, RolloutPaused};
     const LOG_LINES: u32 = 20;
     let mut result = follow(app, services, activity, wait).await;
@@ -403,7 +398,7 @@ async fn follow_start(
     result
 }
 
-async fn follow(app: &App, services: &[Service], activity: &str, wait: &WaitArgs) -> Result<(), Failure> {
+async fn follow(app: &App, services: &[Service], activity: &str, wait: &WaitArgs) -> Result<()> {
     for service in services {
         app.print_done(service, &format!("{} {activity}", name(service)))?;
     }

@@ -8,7 +8,7 @@ use super::deploy::find;
 use crate::{
     app::App,
     command::containers::logs::{self, LogOptions},
-    failure::Failure,
+    failure::Result,
     project::Project,
 };
 
@@ -31,11 +31,7 @@ pub fn options_for(app: &App, project: &Project, options: LogOptions) -> LogOpti
     LogOptions { is_project: true, short_names_in, ..options }
 }
 
-pub async fn run(
-    app: &App,
-    project: &Project,
-    LogsArgs { names, index, options }: LogsArgs,
-) -> Result<(), Failure> {
+pub async fn run(app: &App, project: &Project, LogsArgs { names, index, options }: LogsArgs) -> Result<()> {
     let options = options_for(app, project, options);
     match (index, names.as_slice()) {
         (None, _) => show(app, project, &names, &options).await,
@@ -50,7 +46,7 @@ pub async fn run(
     }
 }
 
-async fn show(app: &App, project: &Project, keys: &[String], options: &LogOptions) -> Result<(), Failure> {
+async fn show(app: &App, project: &Project, keys: &[String], options: &LogOptions) -> Result<()> {
     let deployed = project.existing(app, if options.reads_archives() { &[] } else { keys }).await?;
     let show = async |name: &str, source, exists| match exists {
         true => logs::show(app, options, source, options.previous).await,

@@ -33,7 +33,7 @@ use crate::{
         containers::run::{self, RunOptions},
         stacks::apply::{self, DeploymentOptions, PreparationOptions, files, transaction::STALE_PLAN},
     },
-    failure::Failure,
+    failure::{Failure, Result},
     files::{MAX_TEXT_BYTES, read_text},
     images::{deployed_specs, spec_of},
     project::Project,
@@ -158,7 +158,7 @@ struct PreparedRun {
     note: Option<String>,
 }
 
-pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()> {
     if !args.options.detach {
         args.terminal.connect(&mut args.options.process);
     }
@@ -213,7 +213,7 @@ fn name_as_docker_compose(spec: &mut ServiceSpec, key: &str, run_name: &mut Stri
     }
 }
 
-async fn print_when_started(app: &App, job: &Service, args: &OneOffArgs) -> Result<(), Failure> {
+async fn print_when_started(app: &App, job: &Service, args: &OneOffArgs) -> Result<()> {
     app.handles_interrupt.set(false);
     app.on_interrupt(format!("no longer waiting; {} starts in the background", name(job)));
     let id = run::wait_until_started(app, job, &args.options).await?;
@@ -232,7 +232,7 @@ fn add_variables(file: &Path, pairs: &mut Vec<String>) -> Result<(), String> {
 }
 
 /// Splits like the key `entrypoint`. One empty word removes the image's entrypoint.
-fn split(line: &str) -> Result<Vec<String>, Failure> {
+fn split(line: &str) -> Result<Vec<String>> {
     // A `#` starts no comment, so it is hidden as a NUL, which no argument can contain.
     let words = shlex::split(&line.replace('#', "\0"))
         .ok_or_else(|| usage!("--entrypoint {line:?} has an unclosed quote"))?;
@@ -273,13 +273,13 @@ async fn reject_paused_dependencies(
     stack: &Stack,
     deployed: &[Service],
     key: &str,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let mut paused = pause::find(app, deployed).await?;
     paused.retain(|one| stack.services.iter().any(|own| own.spec.name == one.service_name && own.key != key));
     pause::reject_start(project, &paused)
 }
 
-async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<PreparedRun, Failure> {
+async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<PreparedRun> {
     let mut stack = project.read(app, args.keys(), !args.no_deps)?;
     let deployed = project.deployed(app, &[]).await?;
     reject_paused_dependencies(app, &project, &stack, &deployed, &args.words[0]).await?;
@@ -360,7 +360,7 @@ pub(super) async fn send_files(
     stack: &mut Stack,
     run: &ServiceSpec,
     known: &[Service],
-) -> Result<(), Failure> {
+) -> Result<()> {
     let mut separate = stack.clone();
     let specs = || separate.services.iter().map(|service| &service.spec);
     let others: Vec<_> =

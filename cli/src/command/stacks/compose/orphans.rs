@@ -4,7 +4,7 @@ use skein_compose::Stack;
 use skein_output::service::{is_run, name};
 use skein_proto::v1::{JobPhase, Service};
 
-use crate::{app::App, failure::Failure, project::Project};
+use crate::{app::App, failure::Result, project::Project};
 
 /// The deployed services that the files lack.
 pub fn services(stack: &Stack, known: &[Service]) -> Vec<Service> {
@@ -37,7 +37,7 @@ pub async fn settle(
     known: &[Service],
     removes: bool,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let has_finished = |run: &&Service| run.job.as_ref().is_some_and(|job| job.phase() != JobPhase::Running);
     let runs =
         known.iter().filter(|one| app.conventions.keeps_runs && is_command(one, known)).filter(has_finished);

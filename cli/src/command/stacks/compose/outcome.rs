@@ -18,7 +18,7 @@ use super::{deploy::find, ps};
 use crate::{
     app::App,
     command::stacks::apply::{self, DeploymentOptions},
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Result, UnmetGoal, UnmetGoalReason},
     images::spec_of,
     progress::{self, WaitArgs, WaitGoal, convergence::is_current, poll::Poller},
 };
@@ -29,12 +29,7 @@ const LOG_LINES: u32 = 20;
 const ORPHAN_LIMIT: Duration = Duration::from_secs(30);
 
 /// Waits as `options` say, but fails as soon as a container shows that this is in vain.
-pub async fn wait(
-    app: &App,
-    stack: &Stack,
-    started: &Deployment,
-    options: &DeploymentOptions,
-) -> Result<(), Failure> {
+pub async fn wait(app: &App, stack: &Stack, started: &Deployment, options: &DeploymentOptions) -> Result<()> {
     let ended = async {
         if !(options.wait.until_ready && app.conventions.succeeds_at_start) {
             return apply::wait(app, stack, started, options).await;
@@ -73,7 +68,7 @@ fn is_stranded(started: &Deployment, one: &Service) -> bool {
 }
 
 /// Fails if a service that [`wait`] has skipped is still down, such as a database whose node is lost.
-pub async fn check_stranded(app: &App, stack: &Stack, started: Option<&Deployment>) -> Result<(), Failure> {
+pub async fn check_stranded(app: &App, stack: &Stack, started: Option<&Deployment>) -> Result<()> {
     let Some(started) = started else { return Ok(()) };
     let deployed = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     let own = stack.services.iter().filter_map(|one| find(&deployed, &one.spec.name));
@@ -108,7 +103,7 @@ fn awaited(spec: &ServiceSpec, condition: DependencyCondition) -> impl Iterator<
     found.map(|one| one.service.as_str()).filter(|name| !spec.can_start_without(name))
 }
 
-async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Result<Infallible, Failure> {
+async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Result<Infallible> {
     let specs = || stack.services.iter().map(|one| &one.spec);
     let mut needed: Vec<_> = specs().flat_map(|spec| awaited(spec, DependencyCondition::Healthy)).collect();
     // Otherwise the masters report exits and failed starts, as the failure of the deployment.
@@ -152,7 +147,7 @@ async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Res
     }
 }
 
-async fn fails_on_unhealthy_dependency(app: &App) -> Result<bool, Failure> {
+async fn fails_on_unhealthy_dependency(app: &App) -> Result<bool> {
     let compose = app.api.cluster_config().await?.config.and_then(|config| config.compose);
     Ok(compose.is_some_and(|compose| compose.fail_on_unhealthy_dependency()))
 }
@@ -172,7 +167,7 @@ fn problem(spec: &ServiceSpec, one: &Instance, is_needed: bool, with_starts: boo
 
 /// Waits until Docker no longer lists the replicas that a scale-down has dropped. A worker may finish a long job first,
 /// so the timeout is no failure.
-pub async fn wait_for_removals(app: &App, stack: &Stack, wait: &WaitArgs) -> Result<(), Failure> {
+pub async fn wait_for_removals(app: &App, stack: &Stack, wait: &WaitArgs) -> Result<()> {
     let (poller, mut is_reported) = (Poller::start(POLL / 3, wait.wait_timeout), false);
     let deployed = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     for service in stack.services.iter().filter_map(|one| find(&deployed, &one.spec.name)) {

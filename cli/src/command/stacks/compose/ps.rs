@@ -20,7 +20,7 @@ use skein_proto::v1::{Instance, Observed, Phase, RunState, Service};
 
 use super::format;
 use crate::{
-    app::App, docker_compat::entry_point::docker_setting, failure::Failure, images::spec_of, project::Project,
+    app::App, docker_compat::entry_point::docker_setting, failure::Result, images::spec_of, project::Project,
 };
 
 /// Only a run that is named as by Docker Compose has it in its spec.
@@ -60,7 +60,7 @@ fn parse_filter(text: &str) -> Result<String, String> {
     state.map(str::to_owned).ok_or_else(|| format!("expected status= and one of {}", STATES.join(", ")))
 }
 
-pub async fn run(app: &App, project: &Project, args: &PsArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, project: &Project, args: &PsArgs) -> Result<()> {
     let states: Vec<_> = args.status.iter().chain(&args.filter).map(String::as_str).collect();
     let others =
         if args.all { app.api.services(&[(STACK_LABEL, &project.stack)]).await? } else { Vec::new() };
@@ -101,7 +101,7 @@ pub async fn run(app: &App, project: &Project, args: &PsArgs) -> Result<(), Fail
 }
 
 /// The instances that Docker would list. A stopped or completed service without any gets one without an ID.
-pub async fn containers(app: &App, service: &Service) -> Result<Vec<Instance>, Failure> {
+pub async fn containers(app: &App, service: &Service) -> Result<Vec<Instance>> {
     let all = app.api.instances(&service.id, "").await?;
     let is_latest = |one: &Instance| {
         all.iter().all(|other| other.name != one.name || other.created_revision <= one.created_revision)

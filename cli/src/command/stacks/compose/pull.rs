@@ -17,7 +17,7 @@ use skein_compose::{
 use skein_output::text::printable;
 use skein_proto::v1::{ResolveImageRequest, ResolveImageResponse, Service};
 
-use crate::{app::App, failure::Failure, images};
+use crate::{app::App, failure::Result, images};
 
 /// Look up the current images of the project's tags, for the next up or run
 #[derive(Debug, Default, clap::Args)]
@@ -74,7 +74,7 @@ fn request_for_followed_tag(StackService { spec, build, .. }: &StackService) -> 
 async fn resolve(
     app: &App,
     mut requests: Vec<ResolveImageRequest>,
-) -> Result<Vec<(String, ResolveImageResponse)>, Failure> {
+) -> Result<Vec<(String, ResolveImageResponse)>> {
     requests.sort_by(|one, other| one.image.cmp(&other.image));
     requests.dedup_by(|one, other| one.image == other.image);
     let send = async |request: ResolveImageRequest| {
@@ -83,7 +83,7 @@ async fn resolve(
     stream::iter(requests).map(send).buffered(CONCURRENT_QUERIES).try_collect().await
 }
 
-pub async fn pull(app: &App, stack: &Stack, args: &PullArgs) -> Result<(), Failure> {
+pub async fn pull(app: &App, stack: &Stack, args: &PullArgs) -> Result<()> {
     let deployed = images::deployed_specs(&app.api.services(&[(STACK_LABEL, &stack.name)]).await?);
     let is_buildable = |image: &str| {
         stack.services.iter().any(|one| one.build.is_some() && one.spec.container.image == image)
@@ -136,19 +136,14 @@ fn outcome(response: &ResolveImageResponse) -> Result<&str, &str> {
 }
 
 /// Gives the services the images that were pulled for them, unless they are about to be built.
-pub async fn pin_pulled(app: &App, stack: &mut Stack, builds: bool) -> Result<(), Failure> {
+pub async fn pin_pulled(app: &App, stack: &mut Stack, builds: bool) -> Result<()> {
     let found = resolve(app, without_registry(stack, builds)).await?;
     pin(stack, builds, &found.into_iter().map(|(image, response)| (image, response.remembered)).collect());
     Ok(())
 }
 
 /// Pulls the names of pushed images, which otherwise hide the registry from `--pull always`.
-pub async fn pull_over_pushed(
-    app: &App,
-    stack: &mut Stack,
-    builds: bool,
-    dry_run: bool,
-) -> Result<(), Failure> {
+pub async fn pull_over_pushed(app: &App, stack: &mut Stack, builds: bool, dry_run: bool) -> Result<()> {
     let mut requests = without_registry(stack, builds);
     let buildable = stack.services.iter().filter(|one| !builds && one.build.is_some());
     let followed = buildable.filter_map(request_for_followed_tag);
@@ -195,12 +190,7 @@ fn pin(stack: &mut Stack, builds: bool, references: &BTreeMap<String, String>) {
 
 /// Replaces the containers of the services with `pull_policy: always` whose tag has moved. `is_requested` = the user has
 /// asked for a pull.
-pub async fn follow_tags(
-    app: &App,
-    stack: &mut Stack,
-    known: &[Service],
-    is_requested: bool,
-) -> Result<(), Failure> {
+pub async fn follow_tags(app: &App, stack: &mut Stack, known: &[Service], is_requested: bool) -> Result<()> {
     let found = resolve(app, stack.services.iter().filter_map(request_for_followed_tag).collect()).await?;
     let deployed = images::deployed_specs(known);
     for StackService { spec, .. } in

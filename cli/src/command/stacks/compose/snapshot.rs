@@ -6,7 +6,12 @@ use super::{
     containers::{self, ReplicaArgs},
     ps,
 };
-use crate::{app::App, failure::Failure, images::docker, project::Project};
+use crate::{
+    app::App,
+    failure::{Failure, Result},
+    images::docker,
+    project::Project,
+};
 
 /// Create an image from a container on this node
 #[derive(Debug, clap::Args)]
@@ -39,7 +44,7 @@ pub struct ContainerExportArgs {
     output_file: Option<PathBuf>,
 }
 
-pub async fn commit(app: &App, project: &Project, args: &CommitArgs) -> Result<(), Failure> {
+pub async fn commit(app: &App, project: &Project, args: &CommitArgs) -> Result<()> {
     let id = local_container(app, project, &args.replica).await?;
     let mut command = Command::new("docker");
     command.arg("commit").args(args.author.iter().map(|name| format!("--author={name}")));
@@ -48,7 +53,7 @@ pub async fn commit(app: &App, project: &Project, args: &CommitArgs) -> Result<(
     Err(replace_process(command.args(["--", &id]).args(&args.image)))
 }
 
-pub async fn export(app: &App, project: &Project, args: &ContainerExportArgs) -> Result<(), Failure> {
+pub async fn export(app: &App, project: &Project, args: &ContainerExportArgs) -> Result<()> {
     let id = local_container(app, project, &args.replica).await?;
     let mut command = Command::new("docker");
     command.arg("export");
@@ -63,7 +68,7 @@ fn replace_process(command: &mut Command) -> Failure {
     failed!("cannot run docker: {}", command.exec())
 }
 
-async fn local_container(app: &App, project: &Project, replica: &ReplicaArgs) -> Result<String, Failure> {
+async fn local_container(app: &App, project: &Project, replica: &ReplicaArgs) -> Result<String> {
     let ReplicaArgs { service: key, index } = replica;
     let all = containers::all_of(app, project, slice::from_ref(key)).await?;
     let selected = all

@@ -7,7 +7,7 @@ use skein_output::text::bytes;
 use tokio::time::sleep;
 
 use super::{format, ps};
-use crate::{app::App, failure::Failure, project::Project};
+use crate::{app::App, failure::Result, project::Project};
 
 const COLUMNS: [&str; 7] = ["Name", "Node", "CPUPerc", "MemUsage", "NetIO", "BlockIO", "PIDs"];
 const REFRESH: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ pub struct StatsArgs {
     no_trunc: bool,
 }
 
-pub async fn run(app: &App, project: &Project, args: &StatsArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, project: &Project, args: &StatsArgs) -> Result<()> {
     let clear = if app.terminal.out_is_terminal && !args.no_stream { "\x1b[H\x1b[2J" } else { "" };
     loop {
         let table = format::render(&args.format, &COLUMNS, &rows(app, project, args).await?)?;
@@ -46,7 +46,7 @@ pub async fn run(app: &App, project: &Project, args: &StatsArgs) -> Result<(), F
     }
 }
 
-async fn rows(app: &App, project: &Project, args: &StatsArgs) -> Result<Vec<Value>, Failure> {
+async fn rows(app: &App, project: &Project, args: &StatsArgs) -> Result<Vec<Value>> {
     let shown = |value: Option<String>| value.unwrap_or_else(|| "--".to_owned());
     let rates = |(input, output)| format!("{}/s / {}/s", bytes(input), bytes(output));
     let mut rows = Vec::new();

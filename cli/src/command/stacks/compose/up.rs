@@ -29,7 +29,7 @@ use crate::{
         stacks::apply::{DeploymentOptions, RehearsalArgs},
         workloads::service::parse_scale,
     },
-    failure::Failure,
+    failure::Result,
     progress::{self, WaitArgs},
     project::Project,
     stop_timeout::StopTimeout,
@@ -211,7 +211,7 @@ impl UpArgs {
     }
 }
 
-pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> Result<(), Failure> {
+pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> Result<()> {
     let mut stack = args.deploy.read(app, project)?;
     let keys: Vec<_> = stack.services.iter().map(|service| service.key.clone()).collect();
     if let Some(key) =
@@ -286,7 +286,7 @@ async fn start(
     kept: &mut KeptServices,
     args: &UpArgs,
     dry_run: bool,
-) -> Result<Option<Deployment>, Failure> {
+) -> Result<Option<Deployment>> {
     let known = Box::pin(deploy::prepare(app, stack, &args.deploy, dry_run)).await?;
     let (removes, rehearses) = (args.deploy.remove_orphans, args.rehearsal.rehearse);
     orphans::settle(app, project, stack, &known, removes, dry_run || rehearses).await?;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{app::App, conventions::INTERFACE_VERSION, failure::Failure};
+use crate::{app::App, conventions::INTERFACE_VERSION, failure::Result};
 
 /// Show the version of Docker Compose that this command is compatible with
 ///
@@ -18,7 +18,7 @@ pub struct InterfaceVersionArgs {
     format: Option<String>,
 }
 
-pub fn run(app: &App, args: &InterfaceVersionArgs) -> Result<(), Failure> {
+pub fn run(app: &App, args: &InterfaceVersionArgs) -> Result<()> {
     Ok(app.terminal.print_line(&match args.format.as_deref() {
         _ if args.short => INTERFACE_VERSION.to_owned(),
         Some("json") => {

@@ -7,7 +7,7 @@ use skein_proto::v1::Instance;
 use tokio::time::sleep;
 
 use super::{activity::is_active, lifecycle, ps};
-use crate::{app::App, command::containers::exec, failure::Failure, project::Project};
+use crate::{app::App, command::containers::exec, failure::Result, project::Project};
 
 const POLL: Duration = Duration::from_millis(300);
 
@@ -24,7 +24,7 @@ pub struct WaitForExitArgs {
 }
 
 /// As with Docker, an exit counts even if the container is then restarted.
-pub async fn run(app: &App, project: &Project, args: &WaitForExitArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, project: &Project, args: &WaitForExitArgs) -> Result<()> {
     let mut result = 0;
     for mut service in project.deployed(app, &args.names).await? {
         let exited = loop {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use clap_complete::ArgValueCompleter;
 use skein_proto::{convert::duration_to_wire, v1::CloneStackRequest};
 
-use crate::{app::App, completion, failure::Failure, progress::copies, time_argument};
+use crate::{app::App, completion, failure::Result, progress::copies, time_argument};
 
 /// Start a sealed copy of a stack with its data
 ///
@@ -36,7 +36,7 @@ pub struct CloneArgs {
     dry_run: bool,
 }
 
-pub async fn run(app: &App, args: CloneArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: CloneArgs) -> Result<()> {
     let request = CloneStackRequest {
         stack: args.source,
         name: args.name,

@@ -12,7 +12,7 @@ use crate::{
     app::App,
     completion,
     difference::{self, Difference},
-    failure::Failure,
+    failure::{Failure, Result},
     progress::{WaitArgs, deployment},
 };
 
@@ -126,11 +126,7 @@ fn no_history(stack: &str) -> String {
     format!("stack {stack} has no history yet: it starts with its next deployment")
 }
 
-async fn definition(
-    app: &App,
-    stack: &str,
-    number: Option<u64>,
-) -> Result<(Deployment, Vec<ServiceSpec>), Failure> {
+async fn definition(app: &App, stack: &str, number: Option<u64>) -> Result<(Deployment, Vec<ServiceSpec>)> {
     match app.api.deployed_definition(stack, number.unwrap_or_default()).await {
         Err(failure) if failure.is_not_found() => Err(explain_missing(app, stack, failure).await),
         result => result,
@@ -152,7 +148,7 @@ fn note_drift(app: &App, latest: &Deployment, added: &[ServiceSpec]) {
 
 /// # Errors
 /// When the stack does not exist.
-pub async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
+pub async fn history(app: &App, args: &HistoryArgs) -> Result<()> {
     let deployments = app.api.deployments(&args.name).await?.deployments;
     if deployments.is_empty() {
         super::services(app, &args.name).await?;
@@ -167,7 +163,7 @@ pub async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
 
 /// # Errors
 /// When a deployment is not in the history.
-pub async fn diff(app: &App, args: &DiffArgs) -> Result<(), Failure> {
+pub async fn diff(app: &App, args: &DiffArgs) -> Result<()> {
     let (from, added) = definition(app, &args.name, args.from).await?;
     let recorded =
         |deployment: &Deployment| by_name(deployment.services.iter().filter_map(|one| one.spec.as_ref()));
@@ -216,7 +212,7 @@ fn by_name<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeMap<String,
 
 /// # Errors
 /// When the deployment is not in the history, or came without a file.
-pub async fn export(app: &App, args: &ExportArgs) -> Result<(), Failure> {
+pub async fn export(app: &App, args: &ExportArgs) -> Result<()> {
     let (deployment, added) = definition(app, &args.name, args.deployment).await?;
     if deployment.compose_file.is_empty() {
         let (stack, number) = (&args.name, deployment.number);
@@ -244,12 +240,7 @@ pub async fn export(app: &App, args: &ExportArgs) -> Result<(), Failure> {
 
 /// # Errors
 /// When there is no deployment to return to, or the rollback does not succeed in time.
-pub async fn rollback(
-    app: &App,
-    stack: String,
-    options: RollbackOptions,
-    dry_run: bool,
-) -> Result<(), Failure> {
+pub async fn rollback(app: &App, stack: String, options: RollbackOptions, dry_run: bool) -> Result<()> {
     let RollbackOptions { to, message, wait, accept_storage_change } = options;
     let (to, request_id) = (to.unwrap_or_default(), String::new());
     let request = RollBackStackRequest {

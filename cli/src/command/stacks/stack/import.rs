@@ -15,7 +15,7 @@ use skein_output::yaml;
 
 use crate::{
     app::App,
-    failure::Failure,
+    failure::{Failure, Result},
     files::{self, MAX_TEXT_BYTES},
     swarm::{self, SwarmStack},
 };
@@ -48,7 +48,7 @@ pub struct ImportArgs {
 
 /// # Errors
 /// When the input is not Docker output, or a file already exists or cannot be written.
-pub fn run(app: &App, args: &ImportArgs) -> Result<(), Failure> {
+pub fn run(app: &App, args: &ImportArgs) -> Result<()> {
     let mut objects = Vec::new();
     for file in &args.files {
         if file == Path::new("-") && io::stdin().is_terminal() {
@@ -89,7 +89,7 @@ fn objects_in(text: &str) -> Result<Vec<Json>, String> {
     Ok(objects)
 }
 
-fn create(app: &App, file: &Path, content: &str, mode: u32) -> Result<(), Failure> {
+fn create(app: &App, file: &Path, content: &str, mode: u32) -> Result<()> {
     let written = OpenOptions::new().write(true).create_new(true).mode(mode).open(app.folder.join(file));
     let written = written.and_then(|mut out| out.write_all(content.as_bytes()));
     written.map_err(|error| {
@@ -101,7 +101,7 @@ fn create(app: &App, file: &Path, content: &str, mode: u32) -> Result<(), Failur
     })
 }
 
-fn write(app: &App, folder: &Path, stack: &SwarmStack) -> Result<(), Failure> {
+fn write(app: &App, folder: &Path, stack: &SwarmStack) -> Result<()> {
     let name = if stack.name.is_empty() { WITHOUT_STACK } else { &stack.name };
     // The name comes from a label, so it can contain any character.
     let file = folder.join(format!("{}.yaml", name.replace(['/', '\0'], "_")));

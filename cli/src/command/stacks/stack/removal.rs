@@ -8,21 +8,21 @@ use tokio::time::Instant;
 
 use crate::{
     app::App,
-    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    failure::{Result, UnmetGoal, UnmetGoalReason},
     progress::{self, WaitArgs, WaitGoal},
 };
 
 /// The masters respond as soon as the removal has finished, unless other services of the stack are still changing.
 const LONGEST_CALL: Duration = Duration::from_millis(200);
 
-pub async fn remove_stack(app: &App, request: RemoveStackRequest, wait: &WaitArgs) -> Result<(), Failure> {
+pub async fn remove_stack(app: &App, request: RemoveStackRequest, wait: &WaitArgs) -> Result<()> {
     let deadline = Instant::now() + wait.wait_timeout;
     let removed = app.api.remove_stack(request.clone()).await?;
     follow(app, &removed, wait).await?;
     if wait.detach { Ok(()) } else { report_cleanup(app, &request.stack, deadline).await }
 }
 
-async fn follow(app: &App, removed: &[Service], wait: &WaitArgs) -> Result<(), Failure> {
+async fn follow(app: &App, removed: &[Service], wait: &WaitArgs) -> Result<()> {
     for service in removed {
         app.print_done(service, &format!("{} being removed", name(service)))?;
     }
@@ -31,7 +31,7 @@ async fn follow(app: &App, removed: &[Service], wait: &WaitArgs) -> Result<(), F
     progress::wait(app, removed.iter().map(goal).collect(), wait).await
 }
 
-async fn report_cleanup(app: &App, stack: &str, deadline: Instant) -> Result<(), Failure> {
+async fn report_cleanup(app: &App, stack: &str, deadline: Instant) -> Result<()> {
     let removal = loop {
         match app.api.stack_removal(stack, LONGEST_CALL).await? {
             // The stack has been deployed again.
@@ -55,7 +55,7 @@ async fn report_cleanup(app: &App, stack: &str, deadline: Instant) -> Result<(),
 }
 
 /// A sentence must not end up in JSON or YAML.
-fn report(app: &App, line: &str) -> Result<(), Failure> {
+fn report(app: &App, line: &str) -> Result<()> {
     if matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
         return app.report(&format!("{}\n", printable(line)));
     }
@@ -63,7 +63,7 @@ fn report(app: &App, line: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn check_volumes(failures: &[String]) -> Result<(), Failure> {
+fn check_volumes(failures: &[String]) -> Result<()> {
     if failures.is_empty() {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use skein_proto::v1::{RolloutControl, Service, ServiceGeneration, ServiceSpec};
 use crate::{
     app::App,
     completion, difference,
-    failure::Failure,
+    failure::Result,
     progress::{self, WaitArgs, WaitGoal},
 };
 
@@ -84,7 +84,7 @@ pub struct HistoryArgs {
 
 /// # Errors
 /// When there is no generation to roll back to, or the rollback does not complete in time.
-pub async fn rollback(app: &App, args: &RollbackArgs) -> Result<(), Failure> {
+pub async fn rollback(app: &App, args: &RollbackArgs) -> Result<()> {
     let service = app
         .api
         .control_rollout(
@@ -103,7 +103,7 @@ pub async fn rollback(app: &App, args: &RollbackArgs) -> Result<(), Failure> {
 
 /// # Errors
 /// When no rollout is waiting for promotion.
-pub async fn promote(app: &App, args: &PromoteArgs) -> Result<(), Failure> {
+pub async fn promote(app: &App, args: &PromoteArgs) -> Result<()> {
     let service = app.api.control_rollout(&args.service, RolloutControl::Promote, 0, false).await?;
     app.print_done(&service, &format!("{} promoted", name(&service)))?;
     follow(app, &service, &args.wait).await
@@ -111,26 +111,26 @@ pub async fn promote(app: &App, args: &PromoteArgs) -> Result<(), Failure> {
 
 /// # Errors
 /// When no rollout is in progress.
-pub async fn pause(app: &App, args: &PauseArgs) -> Result<(), Failure> {
+pub async fn pause(app: &App, args: &PauseArgs) -> Result<()> {
     let service = app.api.control_rollout(&args.service, RolloutControl::Pause, 0, false).await?;
     app.print_done(&service, &format!("{} paused", name(&service)))
 }
 
 /// # Errors
 /// When no rollout is paused.
-pub async fn resume(app: &App, args: &ResumeArgs) -> Result<(), Failure> {
+pub async fn resume(app: &App, args: &ResumeArgs) -> Result<()> {
     let service = app.api.control_rollout(&args.service, RolloutControl::Resume, 0, false).await?;
     app.print_done(&service, &format!("{} resumed", name(&service)))?;
     follow(app, &service, &args.wait).await
 }
 
-async fn follow(app: &App, service: &Service, wait: &WaitArgs) -> Result<(), Failure> {
+async fn follow(app: &App, service: &Service, wait: &WaitArgs) -> Result<()> {
     progress::wait(app, vec![WaitGoal::running(service)], wait).await
 }
 
 /// # Errors
 /// When the service does not exist.
-pub async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
+pub async fn history(app: &App, args: &HistoryArgs) -> Result<()> {
     let generations = app.api.generations(&args.service).await?;
     let specs: Vec<Value> = generations.iter().map(|kept| spec(kept.spec.as_ref())).collect();
     let entry = |(position, kept): (usize, ServiceGeneration)| GenerationRow {

@@ -21,7 +21,7 @@ use crate::{
     app::App,
     command::each,
     completion, docker_compat,
-    failure::Failure,
+    failure::Result,
     images::{self, ResolveArgs},
     progress::{self, WaitArgs, WaitGoal},
 };
@@ -174,7 +174,7 @@ fn parse_part(text: &str) -> Result<u16, String> {
 
 /// # Errors
 /// When the cluster rejects the change, or the rollout does not complete in time.
-pub async fn run(app: &App, args: &UpdateArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &UpdateArgs) -> Result<()> {
     args.ignored.report_ignored(&app.terminal);
     let service = change(app, &args.service, &args.change, args.resolve).await?;
     app.print_done(&service, &format!("{} updated", name(&service)))?;
@@ -183,7 +183,7 @@ pub async fn run(app: &App, args: &UpdateArgs) -> Result<(), Failure> {
 
 /// # Errors
 /// As [`run`].
-pub async fn restart(app: &App, args: &RestartArgs) -> Result<(), Failure> {
+pub async fn restart(app: &App, args: &RestartArgs) -> Result<()> {
     let force = SpecChangeArgs { force: true, is_restart: true, ..SpecChangeArgs::default() };
     let restarted = each(app, &args.services, async |service| {
         let service = change(app, &service, &force, ResolveArgs::default()).await?;
@@ -194,12 +194,7 @@ pub async fn restart(app: &App, args: &RestartArgs) -> Result<(), Failure> {
     progress::wait(app, restarted, &args.wait).await
 }
 
-async fn change(
-    app: &App,
-    service: &str,
-    change: &SpecChangeArgs,
-    resolve: ResolveArgs,
-) -> Result<Service, Failure> {
+async fn change(app: &App, service: &str, change: &SpecChangeArgs, resolve: ResolveArgs) -> Result<Service> {
     let mut tries = 0;
     loop {
         tries += 1;
@@ -225,7 +220,7 @@ async fn change(
 }
 
 /// Whether a restart of a project's service starts new containers alongside the old ones.
-async fn overlaps(app: &App, service: &Service) -> Result<bool, Failure> {
+async fn overlaps(app: &App, service: &Service) -> Result<bool> {
     let spec = images::spec_of(service)
         .filter(|spec| UpdateOrder::from(spec.update.order) == UpdateOrder::StartFirst);
     let Some(spec) = spec else { return Ok(false) };
@@ -238,7 +233,7 @@ async fn overlaps(app: &App, service: &Service) -> Result<bool, Failure> {
 }
 
 impl SpecChangeArgs {
-    fn apply_to(&self, spec: &mut ServiceSpec) -> Result<(), Failure> {
+    fn apply_to(&self, spec: &mut ServiceSpec) -> Result<()> {
         if let Some(replicas) = self.replicas {
             match &mut spec.mode {
                 Some(Mode::Replicated(mode)) => mode.replicas = Some(replicas),

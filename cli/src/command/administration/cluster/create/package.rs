@@ -9,7 +9,7 @@ use std::{
 use tempfile::NamedTempFile;
 
 use super::ssh::SshHost;
-use crate::failure::Failure;
+use crate::failure::Result;
 
 /// The first bytes of each kind of package, and its name in `install.sh`.
 const KINDS: [(&[u8], &str); 3] =
@@ -23,7 +23,7 @@ pub struct PackageFile {
 }
 
 impl PackageFile {
-    pub fn open(path: &Path) -> Result<Self, Failure> {
+    pub fn open(path: &Path) -> Result<Self> {
         Self::read(path).map_err(|error| usage!("--package {}: {error}", path.display()))
     }
 
@@ -40,7 +40,7 @@ impl PackageFile {
         Ok(Self { kind, path: copy.path().to_owned(), _copy: Some(copy) })
     }
 
-    pub async fn install(&self, host: &SshHost<'_>) -> Result<(), Failure> {
+    pub async fn install(&self, host: &SshHost<'_>) -> Result<()> {
         let unreadable = |error| failed!("cannot read {}: {error}", self.path.display());
         let file = tokio::fs::File::open(&self.path).await.map_err(unreadable)?;
         let (step, bytes) =

@@ -10,7 +10,7 @@ use crate::{
     api::ApiClient,
     app::App,
     command::access::login::{self, LoginArgs},
-    failure::Failure,
+    failure::{Failure, Result},
     masters::{DEFAULT_PORT, FailoverClient},
     progress::{poll::Poller, probes},
     ssh_tunnel,
@@ -34,7 +34,7 @@ pub struct MasterAccess {
 }
 
 /// Logs in directly if that is possible, and otherwise through SSH. `login` is `TOKEN@HOST:PORT,...`.
-pub async fn log_in(app: &mut App, login: String, masters: &[MasterAccess]) -> Result<ApiClient, Failure> {
+pub async fn log_in(app: &mut App, login: String, masters: &[MasterAccess]) -> Result<ApiClient> {
     let token = login.split('@').next().unwrap_or_default().to_owned();
     let target = LoginArgs { token: login }.target()?;
     let responds = async |address: &String| {
@@ -89,7 +89,7 @@ pub async fn log_in(app: &mut App, login: String, masters: &[MasterAccess]) -> R
 }
 
 /// Fails unless the nodes with these names are up, and reach the others.
-pub async fn check_network(api: &ApiClient, names: &[&str]) -> Result<(), Failure> {
+pub async fn check_network(api: &ApiClient, names: &[&str]) -> Result<()> {
     let poller = Poller::start(POLL_EVERY, CONNECTED_WITHIN);
     loop {
         let (report, mut nodes) = (probes::conditions(api).await?, api.nodes().await?);

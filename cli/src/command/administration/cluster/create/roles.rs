@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    failure::Failure,
+    failure::Result,
     host::{address, setup::MachineArgs, unit::Installation},
 };
 
@@ -31,7 +31,7 @@ pub struct MachineFacts {
 }
 
 impl MachineFacts {
-    pub fn of_this_machine() -> Result<Self, Failure> {
+    pub fn of_this_machine() -> Result<Self> {
         let host = Installation::read()?;
         let (name, settings) = (MachineArgs::default().name(&host)?, &host.master.settings);
         Ok(Self {

@@ -16,7 +16,10 @@ use tokio::{
     process::Command,
 };
 
-use crate::{failure::Failure, terminal::Terminal};
+use crate::{
+    failure::{Failure, Result},
+    terminal::Terminal,
+};
 
 /// All steps share one connection, so a password or a hardware key is needed only once.
 const OPTIONS: [&str; 5] =
@@ -35,7 +38,7 @@ pub struct SshHost<'a> {
 }
 
 impl<'a> SshHost<'a> {
-    pub fn new(terminal: &'a Terminal, destination: &'a str) -> Result<Self, Failure> {
+    pub fn new(terminal: &'a Terminal, destination: &'a str) -> Result<Self> {
         // TMPDIR can be too long for the path of a socket.
         let control = tempfile::tempdir_in("/tmp").map_err(|error| cannot_run(&error))?;
         Ok(Self { terminal, destination, control })
@@ -46,7 +49,7 @@ impl<'a> SshHost<'a> {
     }
 
     /// The name or address that `ssh` connects to, after applying its configuration.
-    pub async fn hostname(&self) -> Result<String, Failure> {
+    pub async fn hostname(&self) -> Result<String> {
         let output = self.ssh(&["-G"]).output().await.map_err(|error| cannot_run(&error))?;
         let settings = String::from_utf8_lossy(&output.stdout);
         let name = settings.lines().find_map(|line| line.strip_prefix("hostname "));
@@ -54,7 +57,7 @@ impl<'a> SshHost<'a> {
     }
 
     /// The IPv4 addresses of [`Self::hostname`]. Behind a jump host, it may have none here.
-    pub async fn addresses(&self) -> Result<Vec<Ipv4Addr>, Failure> {
+    pub async fn addresses(&self) -> Result<Vec<Ipv4Addr>> {
         let resolved = lookup_host((self.hostname().await?, 0)).await.into_iter().flatten();
         Ok(resolved
             .filter_map(|socket| if let IpAddr::V4(address) = socket.ip() { Some(address) } else { None })
@@ -62,7 +65,7 @@ impl<'a> SshHost<'a> {
     }
 
     /// Returns the script's standard output, and shows its standard error. `step` names it in a failure.
-    pub async fn run(&self, step: &str, script: &str, arguments: &[&str]) -> Result<String, Failure> {
+    pub async fn run(&self, step: &str, script: &str, arguments: &[&str]) -> Result<String> {
         self.run_with_input(step, script, arguments, &b""[..]).await
     }
 
@@ -72,7 +75,7 @@ impl<'a> SshHost<'a> {
         script: &str,
         arguments: &[&str],
         input: impl AsyncRead + Unpin,
-    ) -> Result<String, Failure> {
+    ) -> Result<String> {
         // On RHEL, sudo does not search the directory that the tarball uses.
         let script = format!("PATH=$PATH:/usr/local/bin; echo {START}; {script}");
         let words = [&["sh", "-c", AS_ROOT, "sh", "sh", "-ec", &script, "sh"], arguments].concat();

@@ -10,7 +10,11 @@ use skein_output::text;
 use skein_proto::v1::{DataNeed, Node, NodeData};
 
 use super::RestoreArgs;
-use crate::{app::App, command::resources::volume::undeployed, failure::Failure};
+use crate::{
+    app::App,
+    command::resources::volume::undeployed,
+    failure::{Failure, Result},
+};
 
 /// The node's data that numbered replicas need, and of whose users none is among the `saved` replicas.
 fn unsaved(node: &Node, saved: BTreeSet<String>) -> impl Iterator<Item = &NodeData> {
@@ -29,7 +33,7 @@ pub(super) async fn confirm_loss(
     lost: &Node,
     backup_dates: BTreeMap<&str, Timestamp>,
     saved: BTreeSet<String>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let (node, until) =
         (skein_output::node::name(lost), text::instant(lost.liveness_at.as_ref()).unwrap_or_else(text::now));
     for NodeData { source, owner, .. } in unsaved(lost, saved) {
@@ -54,7 +58,7 @@ pub(super) async fn confirm_loss(
 }
 
 /// Backups do not contain a project's checkout, and services that refer to the host still wait for their home.
-async fn report_lost_homes(app: &App, lost: &Node) -> Result<(), Failure> {
+async fn report_lost_homes(app: &App, lost: &Node) -> Result<()> {
     let (services, node) = (app.api.services(&[]).await?, skein_output::node::name(lost));
     let homes = services.iter().filter_map(|one| crate::images::spec_of(one)?.placement.home);
     let stacks: BTreeSet<_> =
@@ -76,7 +80,7 @@ pub(super) async fn report_remains(
     lost: &Node,
     is_complete: bool,
     is_confined: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     report_lost_homes(app, lost).await?;
     let name = args.node.as_deref().unwrap_or_default();
     let rest = match app.api.node(name).await {

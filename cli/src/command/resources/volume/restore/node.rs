@@ -9,11 +9,11 @@ use super::{
     RestoreArgs,
     loss::{confirm_loss, not_restored, report_remains},
 };
-use crate::{app::App, command::resources::volume::warn, failure::Failure, terminal::meter::ProgressMeter};
+use crate::{app::App, command::resources::volume::warn, failure::Result, terminal::meter::ProgressMeter};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> Result<(), Failure> {
+pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> Result<()> {
     let node = app.api.node(name).await?;
     let request = RestoreNodeRequest {
         node: node.id.clone(),
@@ -69,7 +69,7 @@ pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> R
 }
 
 /// Lists the repository only if a step has no backup, which may just mean that the options select none.
-async fn other_backups(app: &App, operation: &Operation) -> Result<Vec<VolumeBackup>, Failure> {
+async fn other_backups(app: &App, operation: &Operation) -> Result<Vec<VolumeBackup>> {
     if operation.steps.iter().all(|step| !step.backup_id.is_empty()) {
         return Ok(Vec::new());
     }
@@ -85,7 +85,7 @@ fn saved_replicas(operation: &Operation, backups: &[VolumeBackup]) -> BTreeSet<S
 }
 
 /// Reports each change of a step, and returns the finished operation.
-pub async fn follow(app: &App, mut operation: Operation) -> Result<Operation, Failure> {
+pub async fn follow(app: &App, mut operation: Operation) -> Result<Operation> {
     let id = operation.id.clone();
     app.terminal.note(&format!("The masters run this restore. To stop it, run skein operation cancel {id}"));
     app.on_interrupt(format!("the restore continues in the background; next: skein operation inspect {id}"));
@@ -112,7 +112,7 @@ pub async fn follow(app: &App, mut operation: Operation) -> Result<Operation, Fa
     }
 }
 
-fn report(app: &App, step: &OperationStep) -> Result<(), Failure> {
+fn report(app: &App, step: &OperationStep) -> Result<()> {
     let (name, message) = (&step.target, text::printable(&step.message));
     match step.state() {
         OperationState::Running => {

@@ -16,7 +16,7 @@ use super::{find, omit, restarted_with};
 use crate::{
     app::App,
     command::stacks::apply::{DeploymentOptions, transaction},
-    failure::Failure,
+    failure::{Failure, Result},
     images::spec_of,
     restart::now,
 };
@@ -42,7 +42,7 @@ pub(super) async fn make_way(
     known: &mut [Service],
     options: &DeploymentOptions,
     renewal: &RenewalOptions,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let obsolete = find_all(stack, known);
     check_no_command(&obsolete, known)?;
     let trial = DeployStackRequest { validate_only: true, ..options.request(Some(renewal.clone())) };
@@ -81,7 +81,7 @@ async fn is_busy(app: &App, stack: &Stack, trial: &DeployStackRequest) -> bool {
 }
 
 /// A stop or a removal of a service would also end its runs.
-fn check_no_command(obsolete: &[Service], known: &[Service]) -> Result<(), Failure> {
+fn check_no_command(obsolete: &[Service], known: &[Service]) -> Result<()> {
     let mut running = known
         .iter()
         .filter(|one| !one.deleting && one.job.as_ref().is_some_and(|job| job.phase() == JobPhase::Running));

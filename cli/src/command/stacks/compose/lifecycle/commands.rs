@@ -8,7 +8,10 @@ use skein_proto::v1::Service;
 
 use super::{DownArgs, is_active, stop};
 use crate::{
-    app::App, command::stacks::compose::orphans::is_command, failure::Failure, progress::poll::Poller,
+    app::App,
+    command::stacks::compose::orphans::is_command,
+    failure::{Failure, Result},
+    progress::poll::Poller,
     project::Project,
 };
 
@@ -23,7 +26,7 @@ pub async fn spare(
     project: &Project,
     args: &DownArgs,
     services: &mut Vec<Service>,
-) -> Result<bool, Failure> {
+) -> Result<bool> {
     let owner = |run: &Service| services.iter().find(|owner| owner.id == run.owner_id);
     let active_runs = async || {
         let mut runs = app.api.services(&[(STACK_LABEL, &project.stack)]).await?;

@@ -6,7 +6,7 @@
 use skein_compose::Stack;
 use skein_proto::v1::{self, Service};
 
-use crate::{app::App, command::stacks::apply::transaction, failure::Failure, images::spec_of};
+use crate::{app::App, command::stacks::apply::transaction, failure::Result, images::spec_of};
 
 /// Warns about each file that a deployment would change, and returns their names.
 pub async fn find(app: &App, stack: &Stack) -> Vec<String> {
@@ -35,7 +35,7 @@ pub async fn find(app: &App, stack: &Stack) -> Vec<String> {
 
 /// Fails if one of the `started` services has an earlier version of an `edited` file. With Docker Compose, it would have
 /// the new one, such as a renewed certificate.
-pub fn check(stack: &Stack, started: &[Service], edited: &[String]) -> Result<(), Failure> {
+pub fn check(stack: &Stack, started: &[Service], edited: &[String]) -> Result<()> {
     for deployed in started.iter().filter_map(spec_of) {
         let Some(written) = stack.services.iter().find(|one| one.spec.name == deployed.name) else {
             continue;

@@ -11,7 +11,7 @@ use super::selection::select;
 use crate::{
     app::App,
     command::{containers::container_stream::ContainerStream, stacks::compose::ps},
-    failure::Failure,
+    failure::Result,
     project::Project,
 };
 
@@ -26,7 +26,7 @@ pub struct PauseArgs {
 }
 
 /// A container that cannot be changed fails the command, but does not keep it from the others.
-pub async fn set(app: &App, project: &Project, args: &PauseArgs, pauses: bool) -> Result<(), Failure> {
+pub async fn set(app: &App, project: &Project, args: &PauseArgs, pauses: bool) -> Result<()> {
     let (verb, before) = if pauses { ("pause", "running") } else { ("unpause", "paused") };
     let (mut changed, mut result) = (Vec::new(), Ok(()));
     let services = select(app, project, &args.names, false).await?.deployed;
@@ -67,7 +67,7 @@ pub async fn set(app: &App, project: &Project, args: &PauseArgs, pauses: bool) -
 }
 
 /// The paused containers of these services.
-pub async fn find(app: &App, services: &[Service]) -> Result<Vec<Instance>, Failure> {
+pub async fn find(app: &App, services: &[Service]) -> Result<Vec<Instance>> {
     let mut found = Vec::new();
     for service in
         services.iter().filter(|one| one.status.as_ref().is_some_and(|status| status.ready < status.running))
@@ -79,7 +79,7 @@ pub async fn find(app: &App, services: &[Service]) -> Result<Vec<Instance>, Fail
 }
 
 /// As with Docker Compose, a command that would have to start one of these containers fails.
-pub fn reject_start(project: &Project, paused: &[Instance]) -> Result<(), Failure> {
+pub fn reject_start(project: &Project, paused: &[Instance]) -> Result<()> {
     let Some(one) = paused.first() else { return Ok(()) };
     let keys: BTreeSet<_> = paused.iter().map(|one| project.key(&one.service_name)).collect();
     let keys = Vec::from_iter(keys).join(" ");

@@ -7,7 +7,7 @@ use skein_output::service::name;
 use skein_proto::v1::Service;
 
 use crate::{
-    app::App, command::stacks::compose::activity::is_placeholder, failure::Failure, project::Project,
+    app::App, command::stacks::compose::activity::is_placeholder, failure::Result, project::Project,
 };
 
 pub struct SelectedServices {
@@ -22,7 +22,7 @@ pub async fn select(
     project: &Project,
     keys: &[String],
     with_orphans: bool,
-) -> Result<SelectedServices, Failure> {
+) -> Result<SelectedServices> {
     let all = project.existing(app, keys).await?;
     if all.is_empty() && keys.is_empty() {
         app.terminal.note(&format!("project {} has no services in the cluster", project.stack));

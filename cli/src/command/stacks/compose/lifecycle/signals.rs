@@ -6,12 +6,12 @@ use skein_proto::v1::{Service, exec_start::ConnectTo};
 use crate::{
     app::App,
     command::{containers::container_stream::ContainerStream, stacks::compose::ps},
-    failure::Failure,
+    failure::Result,
 };
 
 /// Returns whether it is their stop signal, which an image can set. The caller must then stop the service instead.
 /// A replica that cannot be reached fails the call, but does not keep the signal from the others.
-pub async fn send(app: &App, service: &Service, signal: Signal) -> Result<bool, Failure> {
+pub async fn send(app: &App, service: &Service, signal: Signal) -> Result<bool> {
     let mut result = Ok(false);
     for one in ps::containers(app, service).await? {
         if !matches!(ps::state(&one), "running" | "paused" | "unknown") || one.lost {

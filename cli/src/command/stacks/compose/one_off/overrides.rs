@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use skein_common::service::ServiceSpec;
 use skein_compose::{Stack, input::paths, stack::free_ports};
 
-use crate::{app::App, command::stacks::apply, failure::Failure, project::Project};
+use crate::{app::App, command::stacks::apply, failure::Result, project::Project};
 
 #[derive(Debug, clap::Args)]
 pub struct ServiceOverrides {
@@ -33,7 +33,7 @@ pub struct ServiceOverrides {
 
 impl ServiceOverrides {
     /// The service's spec. Where the files ask for any free port, the run gets its own.
-    pub async fn spec_in(&self, app: &App, stack: &Stack, key: &str) -> Result<ServiceSpec, Failure> {
+    pub async fn spec_in(&self, app: &App, stack: &Stack, key: &str) -> Result<ServiceSpec> {
         let found = stack.services.iter().find(|service| service.key == key);
         let found = found.ok_or_else(|| failed!("the project has no service {key}"))?;
         if !self.publishes() || found.unnumbered_ports.is_empty() {
@@ -62,7 +62,7 @@ impl ServiceOverrides {
         stack: &Stack,
         key: &str,
         is_in_place: bool,
-    ) -> Result<Option<Stack>, Failure> {
+    ) -> Result<Option<Stack>> {
         let (declared, mut volumes, mut mounts) = (stack.document(), Map::new(), Vec::new());
         for text in &self.volume {
             mounts.push(match text.split_once(':') {
@@ -110,7 +110,7 @@ fn path_mount(
     source: &str,
     rest: &str,
     is_in_place: bool,
-) -> Result<String, Failure> {
+) -> Result<String> {
     let local = paths::normalize(&app.folder.join(source));
     let physical = local.canonicalize().ok().filter(|path| path.starts_with(&project.folder));
     let local = physical.filter(|_| !local.starts_with(&project.folder)).unwrap_or(local);

@@ -26,7 +26,7 @@ use crate::{
         },
         stacks::compose::{activity::is_active, deploy::find, lifecycle, ps},
     },
-    failure::Failure,
+    failure::{Failure, Result},
     project::Project,
     restart::has_exited,
 };
@@ -71,7 +71,7 @@ impl<'a> AttachedUp<'a> {
         args: &'a UpArgs,
         keys: &'a [String],
         deployed: &[Service],
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self> {
         let (earlier, reported, aborting_exit) = Default::default();
         let this = Self { app, project, args, keys, earlier, reported, aborting_exit };
         let earlier = this.exits(deployed).await?.iter().map(exit_id).collect();
@@ -79,7 +79,7 @@ impl<'a> AttachedUp<'a> {
     }
 
     /// The containers that have exited since the deployment, including those that restart, the earliest first.
-    async fn exits(&self, services: &[Service]) -> Result<Vec<Instance>, Failure> {
+    async fn exits(&self, services: &[Service]) -> Result<Vec<Instance>> {
         let mut found = Vec::new();
         for service in services {
             found.extend(self.app.api.instances(&service.id, "").await?);
@@ -92,7 +92,7 @@ impl<'a> AttachedUp<'a> {
     }
 
     /// The selected services that still exist.
-    async fn services(&self) -> Result<Vec<Service>, Failure> {
+    async fn services(&self) -> Result<Vec<Service>> {
         let mut found = self.project.deployed(self.app, &[]).await?;
         found.retain(|one| self.keys.iter().any(|key| self.project.service_name(key) == name(one)));
         Ok(found)
@@ -140,8 +140,8 @@ impl<'a> AttachedUp<'a> {
         &self,
         stack: &Stack,
         since: Option<SystemTime>,
-        attended: impl Future<Output = Result<(), Failure>>,
-    ) -> Result<(), Failure> {
+        attended: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
         let Self { app, project, args, keys, .. } = *self;
         let options = LogOptions {
             follow: true,
@@ -184,7 +184,7 @@ impl<'a> AttachedUp<'a> {
         result
     }
 
-    async fn until_signal(&self, attended: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    async fn until_signal(&self, attended: impl Future<Output = Result<()>>) -> Result<()> {
         let Self { app, project, args, .. } = *self;
         if !app.conventions.signals_stop_project {
             return attended.await;
@@ -204,7 +204,7 @@ impl<'a> AttachedUp<'a> {
     }
 
     /// Returns when the containers of the listed services have exited, or one of them has stopped the others.
-    pub async fn attend(&self, ready: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    pub async fn attend(&self, ready: impl Future<Output = Result<()>>) -> Result<()> {
         let (mut ready, mut outcome, mut seen) = (Box::pin(ready), None, Vec::new());
         loop {
             let services = self.services().await?;
@@ -244,7 +244,7 @@ impl<'a> AttachedUp<'a> {
         }
     }
 
-    fn verdict(&self, services: &[Service]) -> Result<(), Failure> {
+    fn verdict(&self, services: &[Service]) -> Result<()> {
         let has_failed = |one: &&Service| {
             self.is_listed(name(one)) && !one.stopped && has_exited(one) && state(one) != RunState::Completed
         };
@@ -254,7 +254,7 @@ impl<'a> AttachedUp<'a> {
     }
 
     /// The decisive container may still be running, so its code is known only after the stop.
-    async fn abort(&self, first: &Instance) -> Result<(), Failure> {
+    async fn abort(&self, first: &Instance) -> Result<()> {
         self.aborting_exit.set(Some(first.clone()));
         Box::pin(lifecycle::stop(self.app, self.project, self.keys, self.args.timeout)).await?;
         let code = if self.args.attached.exit_code_from.is_none() || self.is_decisive(first) {

@@ -15,7 +15,7 @@ use crate::{
         deploy::{DeployArgs, find},
         lifecycle,
     },
-    failure::Failure,
+    failure::Result,
     images::spec_of,
     project::Project,
     stop_timeout::StopTimeout,
@@ -59,7 +59,7 @@ async fn adjust(
     service: &Service,
     counts: &[(String, u32)],
     aborts: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let Some(stored) = spec_of(service) else { return Ok(()) };
     let mut spec = stored.clone();
     if let Some((_, replicas)) =
@@ -85,12 +85,7 @@ async fn adjust(
 
 impl KeptServices {
     /// Removes the services that exist from `stack`.
-    pub fn take(
-        stack: &mut Stack,
-        deployed: &[Service],
-        args: &DeployArgs,
-        starts: bool,
-    ) -> Result<Self, Failure> {
+    pub fn take(stack: &mut Stack, deployed: &[Service], args: &DeployArgs, starts: bool) -> Result<Self> {
         let (mut kept, mut new, mut idle) = (Self::default(), Vec::new(), Vec::<String>::new());
         for service in &stack.services {
             let key = service.key.clone();
@@ -133,7 +128,7 @@ impl KeptServices {
         project: &Project,
         aborts: bool,
         dry_run: bool,
-    ) -> Result<Vec<Service>, Failure> {
+    ) -> Result<Vec<Service>> {
         let mut changed = Vec::new();
         if let Some(stack) = &mut self.to_start {
             let mut services = project.deployed(app, &[]).await?;

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use crate::{
-    app::App, command::stacks::compose::lifecycle, failure::Failure, project::Project,
+    app::App, command::stacks::compose::lifecycle, failure::Result, project::Project,
     stop_timeout::StopTimeout,
 };
 
@@ -20,7 +20,7 @@ pub struct StopSignals {
 
 impl StopSignals {
     /// From now on, these signals no longer end the process.
-    pub fn take_over(app: &App) -> Result<Self, Failure> {
+    pub fn take_over(app: &App) -> Result<Self> {
         let listen = |kind| signal(kind).map_err(|error| failed!("cannot handle signals: {error}"));
         let signals =
             Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? };
@@ -53,7 +53,7 @@ impl StopSignals {
         keys: &[String],
         timeout: StopTimeout,
         was_direct: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         app.terminal.note("stopping the services; press Ctrl-C again to kill them");
         let second = async {
             if !was_direct {

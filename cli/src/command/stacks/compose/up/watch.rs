@@ -21,7 +21,7 @@ use crate::{
         containers,
         lifecycle::{self, RestartArgs},
     },
-    failure::Failure,
+    failure::{Failure, Result},
     project::Project,
     stop_timeout::StopTimeout,
 };
@@ -43,7 +43,7 @@ pub struct WatchArgs {
     no_up: bool,
 }
 
-pub async fn run(app: &App, project: &Project, args: WatchArgs) -> Result<(), Failure> {
+pub async fn run(app: &App, project: &Project, args: WatchArgs) -> Result<()> {
     if args.no_up {
         let watcher = ProjectWatcher::new(app, &project.read(app, &args.names, true)?)?;
         return watcher.run(app, project, &UpArgs::default()).await;
@@ -52,7 +52,7 @@ pub async fn run(app: &App, project: &Project, args: WatchArgs) -> Result<(), Fa
 }
 
 /// Has the watched services built, because their images may be older than the files.
-pub fn prepare(app: &App, stack: &mut Stack) -> Result<ProjectWatcher, Failure> {
+pub fn prepare(app: &App, stack: &mut Stack) -> Result<ProjectWatcher> {
     let watched =
         stack.services.iter_mut().filter(|one| one.watch.as_ref().is_some_and(|all| !all.is_empty()));
     watched.filter_map(|one| one.build.as_mut()).for_each(|build| build.on_every_deployment = true);
@@ -83,7 +83,7 @@ fn mounted_paths(stack: &Stack, service: &StackService) -> Vec<PathBuf> {
 
 impl ProjectWatcher {
     /// Changes count from now on, so that none is lost during the first build.
-    fn new(app: &App, stack: &Stack) -> Result<Self, Failure> {
+    fn new(app: &App, stack: &Stack) -> Result<Self> {
         let mut rules = Vec::new();
         for service @ StackService { key, build, watch, .. } in &stack.services {
             let invalid = |why| usage!("cannot watch {key}: {why}");
@@ -118,7 +118,7 @@ impl ProjectWatcher {
     }
 
     /// Runs until the process is interrupted.
-    pub async fn run(mut self, app: &App, project: &Project, args: &UpArgs) -> Result<(), Failure> {
+    pub async fn run(mut self, app: &App, project: &Project, args: &UpArgs) -> Result<()> {
         for one in self.0.iter_mut().filter(|one| one.rule.initial_sync) {
             one.is_due = !warn(app, one.sync(app, project).await);
         }
@@ -140,17 +140,12 @@ impl ProjectWatcher {
 }
 
 /// Returns whether the step has succeeded.
-pub fn warn(app: &App, result: Result<(), Failure>) -> bool {
+pub fn warn(app: &App, result: Result<()>) -> bool {
     result.map_err(|failure| app.terminal.print_stderr(&format!("warning: {failure}"))).is_ok()
 }
 
 /// Applies the rules of one service, in the order of Docker Compose.
-async fn update(
-    app: &App,
-    project: &Project,
-    args: &UpArgs,
-    rules: &mut [ActiveRule],
-) -> Result<(), Failure> {
+async fn update(app: &App, project: &Project, args: &UpArgs, rules: &mut [ActiveRule]) -> Result<()> {
     let mut changed = Vec::new();
     for one in rules {
         let listing = one.tree.list(&one.seen);
@@ -190,7 +185,7 @@ async fn update(
 }
 
 /// Fails if the restart has replaced the containers, which it usually keeps.
-async fn restart(app: &App, project: &Project, key: &String) -> Result<(), Failure> {
+async fn restart(app: &App, project: &Project, key: &String) -> Result<()> {
     let ids = async || {
         let all = containers::all_of(app, project, slice::from_ref(key)).await?;
         Ok::<BTreeSet<_>, Failure>(
@@ -208,7 +203,7 @@ async fn restart(app: &App, project: &Project, key: &String) -> Result<(), Failu
 }
 
 impl ActiveRule {
-    async fn sync(&mut self, app: &App, project: &Project) -> Result<(), Failure> {
+    async fn sync(&mut self, app: &App, project: &Project) -> Result<()> {
         let Some(target) = &self.rule.target else { return Ok(()) };
         let plan = SyncPlan::new(&self.rule.path, target, &self.synced, &self.seen);
         let all = containers::all_of(app, project, slice::from_ref(&self.key)).await?;

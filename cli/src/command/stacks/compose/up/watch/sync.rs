@@ -20,7 +20,7 @@ use super::tree::{FileListing, FileVersion};
 use crate::{
     app::App,
     command::containers::{container_stream::ContainerStream, exec},
-    failure::Failure,
+    failure::{Failure, Result},
 };
 
 /// Keeps a command within the limits of the masters.
@@ -59,7 +59,7 @@ impl SyncPlan {
         plan
     }
 
-    pub async fn apply(&self, app: &App, one: &Instance) -> Result<(), Failure> {
+    pub async fn apply(&self, app: &App, one: &Instance) -> Result<()> {
         let call = async |line: &str, paths: &[String]| {
             let command = line.split(' ').map(str::to_owned).chain(paths.iter().cloned()).collect();
             run(app, one, ProcessOverrides { command, ..Default::default() }).await
@@ -124,7 +124,7 @@ impl SyncPlan {
 }
 
 /// Runs a command without a terminal or input, and returns its output.
-pub async fn run(app: &App, one: &Instance, process: ProcessOverrides) -> Result<String, Failure> {
+pub async fn run(app: &App, one: &Instance, process: ProcessOverrides) -> Result<String> {
     let ProcessOverrides { command, user, working_dir, environment } = process;
     let (program, environment) =
         (command.first().cloned().unwrap_or_default(), environment.into_iter().collect());

@@ -13,7 +13,7 @@ use globset::{GlobBuilder, GlobMatcher};
 use skein_compose::{ImageBuild, WatchRule, input::paths::normalize};
 use walkdir::WalkDir;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 
 /// What Docker Compose always ignores: Git's files, and the temporary files of editors.
 const TEMPORARY: &str = "**/{.git,.idea,*___jb_???___,.#*,#*#,4913,*~,.*.sw[pxon],.*.kate-swp}";
@@ -33,7 +33,7 @@ struct PathPattern {
     exception: Option<PathBuf>,
 }
 
-fn compile(base: &Path, lines: &[impl AsRef<str>]) -> Result<Vec<PathPattern>, Failure> {
+fn compile(base: &Path, lines: &[impl AsRef<str>]) -> Result<Vec<PathPattern>> {
     let lines = lines.iter().map(|line| line.as_ref().trim());
     let escaped = PathBuf::from(globset::escape(&base.to_string_lossy()));
     let compile = |line: &str| {
@@ -61,7 +61,7 @@ pub struct WatchedTree {
 }
 
 impl WatchedTree {
-    pub fn new(rule: &WatchRule, build: Option<&ImageBuild>, mounted: Vec<PathBuf>) -> Result<Self, Failure> {
+    pub fn new(rule: &WatchRule, build: Option<&ImageBuild>, mounted: Vec<PathBuf>) -> Result<Self> {
         let mut ignore = vec![compile(&rule.path, &[TEMPORARY])?, compile(&rule.path, &rule.ignore)?];
         if let Some(ImageBuild { context, options, .. }) = build {
             let file =
