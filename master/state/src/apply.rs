@@ -313,6 +313,16 @@ impl ApplyContext<'_> {
         self.stack_event(&stack, severity, reason, subject, message);
     }
 
+    /// Records an event of the whole cluster.
+    fn inform(&mut self, reason: EventReason, message: String) {
+        self.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
+    }
+
+    /// Records a warning about the whole cluster.
+    fn warn(&mut self, reason: EventReason, message: String) {
+        self.event(EventSeverity::Warning, reason, EventSubject::Cluster, message);
+    }
+
     /// Records an event that the restricted users of `stack` can read.
     fn stack_event(
         &mut self,

@@ -80,7 +80,7 @@ fn change(step: &mut ApplyContext<'_>, change: impl FnOnce(&mut AccessState)) {
 }
 
 fn announce(step: &mut ApplyContext<'_>, reason: EventReason, message: String) -> ApplyCommandResult {
-    step.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
+    step.inform(reason, message);
     Ok(CommandOutcome::Done)
 }
 
@@ -246,13 +246,8 @@ fn set_secret(
         keeps_results: new.keeps_results,
     });
     let message = format!("secret {name} set to version {number}");
-    step.stack_event(
-        stack_of(&secret.labels),
-        EventSeverity::Info,
-        EventReason::SecretSet,
-        EventSubject::Cluster,
-        message,
-    );
+    let stack = stack_of(&secret.labels);
+    step.stack_event(stack, EventSeverity::Info, EventReason::SecretSet, EventSubject::Cluster, message);
     change(step, |access| drop(access.secrets.insert(name.to_owned(), Arc::new(secret))));
     if !new.defer_rollout {
         roll_out_secret(step, name);

@@ -38,7 +38,7 @@ pub(super) fn configure(
         ..AlertingState::clone(&before)
     });
     let message = "alert rules, routes or receivers updated".to_owned();
-    step.event(EventSeverity::Info, EventReason::AlertsConfigured, EventSubject::Cluster, message);
+    step.inform(EventReason::AlertsConfigured, message);
     Ok(CommandOutcome::Done)
 }
 
@@ -61,7 +61,7 @@ pub(super) fn create_silence(step: &mut ApplyContext<'_>, silence: &Arc<Silence>
     Arc::make_mut(&mut step.state.alerts).silences.insert(silence.id, silence.clone());
     let message =
         format!("silence {} until {}: {}", silence.matchers.join(", "), silence.ends_at, silence.comment);
-    step.event(EventSeverity::Info, EventReason::SilenceCreated, EventSubject::Cluster, message);
+    step.inform(EventReason::SilenceCreated, message);
     Ok(CommandOutcome::Silence(silence.id))
 }
 
@@ -74,8 +74,7 @@ pub(super) fn expire_silence(step: &mut ApplyContext<'_>, id: SilenceId) -> Appl
     if silence.ends_at > now {
         let silence = Arc::make_mut(silence);
         silence.ends_at = now;
-        let message = format!("silence {} expired", silence.matchers.join(", "));
-        step.event(EventSeverity::Info, EventReason::SilenceExpired, EventSubject::Cluster, message);
+        step.inform(EventReason::SilenceExpired, format!("silence {} expired", silence.matchers.join(", ")));
     }
     Ok(CommandOutcome::Silence(id))
 }

@@ -2,11 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_common::{
-    Revision, Violations,
-    cluster::AcmeConfig,
-    event::{EventReason, EventSeverity, EventSubject},
-};
+use skein_common::{Revision, Violations, cluster::AcmeConfig, event::EventReason};
 
 use super::{ApplyCommandResult, ApplyContext};
 use crate::{
@@ -68,7 +64,7 @@ fn update(
             record = HostRecord { certificate: Some(certificate.clone()), ..HostRecord::default() };
             notify_balancers(step);
             let message = format!("certificate for {host} issued, valid until {}", certificate.expires_at);
-            step.event(EventSeverity::Info, EventReason::CertificateIssued, EventSubject::Cluster, message);
+            step.inform(EventReason::CertificateIssued, message);
         }
         HostChange::Failed(failure) => {
             if matches!(failure.kind, FailureKind::Validation | FailureKind::Rejected) {
@@ -76,12 +72,7 @@ fn update(
             }
             if record.failure.replace(failure.clone()).is_none_or(|before| before.kind != failure.kind) {
                 let message = format!("failed to obtain a certificate for {host}: {}", failure.message);
-                step.event(
-                    EventSeverity::Warning,
-                    EventReason::CertificateFailed,
-                    EventSubject::Cluster,
-                    message,
-                );
+                step.warn(EventReason::CertificateFailed, message);
             }
         }
         HostChange::RenewAt(at) => record.certificate.iter_mut().for_each(|issued| issued.renew_at = *at),
@@ -106,8 +97,7 @@ fn renew(step: &mut ApplyContext<'_>, host: &str) -> Result<(), Rejection> {
         issued.renew_at = issued.renew_at.min(step.state.time);
     }
     put(step.state, host, record);
-    let message = format!("new certificate for {host} requested");
-    step.event(EventSeverity::Info, EventReason::CertificateRequested, EventSubject::Cluster, message);
+    step.inform(EventReason::CertificateRequested, format!("new certificate for {host} requested"));
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skein_common::{
     ClusterId, Revision,
     cluster::{ClusterConfig, NetworkMode},
-    event::{EventReason, EventSeverity, EventSubject},
+    event::EventReason,
 };
 
 use super::{ApplyCommandResult, ApplyContext, check_etag, migrate};
@@ -49,12 +49,7 @@ pub(super) fn form(
         step.put_settings(settings);
         network_mode::follow(step, &before.config.networking);
     }
-    step.event(
-        EventSeverity::Info,
-        EventReason::ClusterFormed,
-        EventSubject::Cluster,
-        format!("cluster {id} created"),
-    );
+    step.inform(EventReason::ClusterFormed, format!("cluster {id} created"));
     Ok(CommandOutcome::Cluster(id))
 }
 
@@ -64,7 +59,7 @@ pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> A
         migrate::raise(step, level);
         let message =
             format!("all masters run version {} or later: its features are enabled", level.version());
-        step.event(EventSeverity::Info, EventReason::UpgradeCompleted, EventSubject::Cluster, message);
+        step.inform(EventReason::UpgradeCompleted, message);
     }
     Ok(CommandOutcome::Done)
 }
@@ -75,7 +70,7 @@ pub(super) fn compare_states(step: &mut ApplyContext<'_>, replaced: &[String]) -
         let message = format!(
             "the state of master {master} diverged from the other masters and was replaced with their state"
         );
-        step.event(EventSeverity::Warning, EventReason::MasterStateReplaced, EventSubject::Cluster, message);
+        step.warn(EventReason::MasterStateReplaced, message);
     }
     Ok(CommandOutcome::Done)
 }
@@ -121,12 +116,7 @@ pub(super) fn configure(
     if old.is_in_cluster() && !new.is_in_cluster() {
         let message =
             "the earlier backups stay on the nodes until you run skein volume forget --cluster-repository";
-        step.event(
-            EventSeverity::Info,
-            EventReason::BackupLocationChanged,
-            EventSubject::Cluster,
-            message.to_owned(),
-        );
+        step.inform(EventReason::BackupLocationChanged, message.to_owned());
     }
     let may_share_backups = before.may_share_backups && old.location == new.location;
     let mut entry_point = before.entry_point.clone();
@@ -144,7 +134,7 @@ pub(super) fn configure(
     network_mode::follow(step, &before.config.networking);
     let message = "cluster settings updated".to_owned();
     super::certificates::follow_settings(step.state, &before.config.acme);
-    step.event(EventSeverity::Info, EventReason::ClusterConfigured, EventSubject::Cluster, message);
+    step.inform(EventReason::ClusterConfigured, message);
     Ok(CommandOutcome::Done)
 }
 

@@ -37,13 +37,8 @@ pub(super) fn create(
     let config = Config { id, spec: ConfigSpec::clone(spec), created_at, created_revision };
     step.state.put_config(Arc::new(config));
     let message = format!("config {} created, {} bytes", spec.name, spec.content.len());
-    step.stack_event(
-        stack_of(&spec.labels),
-        EventSeverity::Info,
-        EventReason::ConfigCreated,
-        EventSubject::Cluster,
-        message,
-    );
+    let stack = stack_of(&spec.labels);
+    step.stack_event(stack, EventSeverity::Info, EventReason::ConfigCreated, EventSubject::Cluster, message);
     Ok(CommandOutcome::Config(id))
 }
 

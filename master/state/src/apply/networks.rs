@@ -5,13 +5,8 @@
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 use skein_common::{
-    NodeId, Violations,
-    cluster::NetworkMode,
-    event::{EventReason, EventSeverity, EventSubject},
-    instance::Instance,
-    node::Node,
-    routed::NetworkStatus,
-    service::ServiceSpec,
+    NodeId, Violations, cluster::NetworkMode, event::EventReason, instance::Instance, node::Node,
+    routed::NetworkStatus, service::ServiceSpec,
 };
 
 use super::{ApplyCommandResult, ApplyContext, node_available};
@@ -49,12 +44,7 @@ fn create(
     step.state.created_networks.insert(name.to_owned(), CreatedNetwork { internal });
     let owner = Owner { stacks: stacks.clone(), retained_since: Some(step.state.revision) };
     step.state.retained_owners.0.insert((NameKind::Network, name.to_owned()), owner);
-    step.event(
-        EventSeverity::Info,
-        EventReason::NetworkCreated,
-        EventSubject::Cluster,
-        format!("network {name} created"),
-    );
+    step.inform(EventReason::NetworkCreated, format!("network {name} created"));
     Ok(())
 }
 
@@ -67,12 +57,7 @@ fn delete(step: &mut ApplyContext<'_>, name: &str) -> Result<(), Rejection> {
     }
     step.state.created_networks.remove(name);
     step.state.retained_owners.0.remove(&(NameKind::Network, name.to_owned()));
-    step.event(
-        EventSeverity::Info,
-        EventReason::NetworkDeleted,
-        EventSubject::Cluster,
-        format!("network {name} deleted"),
-    );
+    step.inform(EventReason::NetworkDeleted, format!("network {name} deleted"));
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use skein_common::{
     NodeId, ServiceId,
     cluster::{RebalanceGoal, RebalanceRun},
-    event::{EventReason, EventSeverity, EventSubject},
+    event::EventReason,
 };
 
 use super::{ApplyCommandResult, ApplyContext};
@@ -101,8 +101,7 @@ fn end(step: &mut ApplyContext<'_>, reason: EventReason, how: &str) {
     step.put_settings(settings);
     // A rebalancing without any move causes no event.
     if let Some(run) = run.filter(|run| run.moves > 0) {
-        let message = format!("rebalancing {how} after {} moves ({})", run.moves, run.cause);
-        step.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
+        step.inform(reason, format!("rebalancing {how} after {} moves ({})", run.moves, run.cause));
     }
 }
 

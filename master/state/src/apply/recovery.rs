@@ -12,7 +12,7 @@ use std::{
 
 use skein_common::{
     NodeId, Revision, ServiceId, Timestamp,
-    event::{EventReason, EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity},
     instance::{DesiredState, Instance, InstanceHistory, InstancePhase, Slot},
     node::{Liveness, Node},
     service::{ServiceMode, ServiceSpec},
@@ -102,13 +102,12 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
                 super::machines::entry_point::suspend(step);
             }
             completions::record_all(step);
-            let (severity, rest) = if may_share_backups {
-                (EventSeverity::Warning, BACKUPS_SUSPENDED)
+            let message = format!("recovery finished; instances adopted: {count}");
+            if may_share_backups {
+                step.warn(EventReason::RecoveryFinished, message + BACKUPS_SUSPENDED);
             } else {
-                (EventSeverity::Info, "")
-            };
-            let message = format!("recovery finished; instances adopted: {count}{rest}");
-            step.event(severity, EventReason::RecoveryFinished, EventSubject::Cluster, message);
+                step.inform(EventReason::RecoveryFinished, message);
+            }
         }
     }
     Ok(CommandOutcome::Done)
@@ -120,7 +119,7 @@ fn reset_time(step: &mut ApplyContext<'_>, to: Timestamp) {
         step.state.time
     );
     step.state.reset_time(to);
-    step.event(EventSeverity::Warning, EventReason::ClusterTimeReset, EventSubject::Cluster, message);
+    step.warn(EventReason::ClusterTimeReset, message);
 }
 
 /// The agent registers next, so a reset that is skipped without an error would let the rollback pass for a reboot.

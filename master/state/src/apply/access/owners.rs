@@ -4,11 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use skein_common::{
-    Revision, ServiceId,
-    event::{EventReason, EventSeverity, EventSubject},
-    service::ServiceSpec,
-};
+use skein_common::{Revision, ServiceId, event::EventReason, service::ServiceSpec};
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext},
@@ -68,7 +64,7 @@ pub(crate) fn set(
         derive(step.state);
         (EventReason::OwnerReleased, format!("{kind} {name} released; it belonged to {owner}"))
     };
-    step.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
+    step.inform(reason, message);
     Ok(CommandOutcome::Done)
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use skein_common::{
     cluster::{NetworkMode, NetworkingConfig},
-    event::{EventReason, EventSeverity, EventSubject},
+    event::EventReason,
     instance::Instance,
     node::{Liveness, Node},
     routed::NodeNetwork,
@@ -161,12 +161,7 @@ pub(super) fn follow(step: &mut ApplyContext<'_>, before: &NetworkingConfig) {
         };
         step.put_service(switched);
     }
-    step.event(
-        EventSeverity::Info,
-        EventReason::NetworkModeChanged,
-        EventSubject::Cluster,
-        format!("the network mode is {mode}"),
-    );
+    step.inform(EventReason::NetworkModeChanged, format!("the network mode is {mode}"));
 }
 
 fn release_addresses(step: &mut ApplyContext<'_>) {

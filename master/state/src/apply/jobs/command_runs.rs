@@ -73,12 +73,8 @@ pub(in crate::apply) fn run_one_off(
         // Volumes that only the run mounts also belong to the stack.
         owners::record(step.state, &Service { spec, ..owner.clone() });
     }
-    step.service_event(
-        EventSeverity::Info,
-        EventReason::RunStarted,
-        &owner,
-        format!("run {created} of {name} started by a user"),
-    );
+    let message = format!("run {created} of {name} started by a user");
+    step.service_event(EventSeverity::Info, EventReason::RunStarted, &owner, message);
     Ok(CommandOutcome::Service(run))
 }
 

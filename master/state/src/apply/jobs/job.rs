@@ -4,7 +4,10 @@
 
 use skein_common::{
     InstanceId, ServiceId,
-    event::{EventReason, EventSeverity},
+    event::{
+        EventReason,
+        EventSeverity::{Info, Warning},
+    },
     instance::{DesiredState, InstancePhase, Slot},
     service::{JobPhase, JobRun, ScheduleState},
 };
@@ -27,16 +30,11 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, conclusion: &JobSt
         JobVerdict::Complete => {
             let but =
                 if conclusion.reason.is_empty() { String::new() } else { format!("; {}", conclusion.reason) };
-            (
-                EventSeverity::Info,
-                EventReason::JobCompleted,
-                JobPhase::Completed,
-                format!("job {name} completed{but}"),
-            )
+            (Info, EventReason::JobCompleted, JobPhase::Completed, format!("job {name} completed{but}"))
         }
         JobVerdict::Fail => {
             let message = format!("job {name} failed: {}", conclusion.reason);
-            (EventSeverity::Warning, EventReason::JobFailed, JobPhase::Failed, message)
+            (Warning, EventReason::JobFailed, JobPhase::Failed, message)
         }
     };
     let finished_at = Some(step.state.time);
@@ -65,14 +63,10 @@ fn record_on_schedule(step: &mut ApplyContext<'_>, run: &Service, conclusion: &J
     let what = format!("run {} of {}", run.spec.name, owner.spec.name);
     if last_run_failed {
         let message = format!("{what} failed: {}", conclusion.reason);
-        step.service_event(EventSeverity::Warning, EventReason::RunFailed, &owner, message);
+        step.service_event(Warning, EventReason::RunFailed, &owner, message);
     } else if schedule.last_run_failed {
-        step.service_event(
-            EventSeverity::Info,
-            EventReason::RunRecovered,
-            &owner,
-            format!("{what} completed"),
-        );
+        let message = format!("{what} completed");
+        step.service_event(Info, EventReason::RunRecovered, &owner, message);
     }
 }
 
@@ -110,5 +104,5 @@ pub(in crate::apply) fn expire(step: &mut ApplyContext<'_>, id: ServiceId) {
     let message =
         format!("job {} is being deleted: it has finished and is no longer retained", service.spec.name);
     step.put_service(service.clone());
-    step.service_event(EventSeverity::Info, EventReason::ServiceDeleting, &service, message);
+    step.service_event(Info, EventReason::ServiceDeleting, &service, message);
 }

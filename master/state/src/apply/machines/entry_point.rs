@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_common::event::{EventReason, EventSeverity, EventSubject};
+use skein_common::event::EventReason;
 
 use crate::{
     apply::ApplyContext,
@@ -19,8 +19,7 @@ pub(super) fn record(step: &mut ApplyContext<'_>, report: &EntryPointReport) {
     }
     status.problem.clone_from(&report.problem);
     if let Some(problem) = &report.problem {
-        let message = format!("the entry point's provider failed: {problem}");
-        step.event(EventSeverity::Warning, EventReason::EntryPointFailed, EventSubject::Cluster, message);
+        step.warn(EventReason::EntryPointFailed, format!("the entry point's provider failed: {problem}"));
     } else {
         // Before the first call, the names may have led to any node.
         let is_first = status.published.is_empty();
@@ -33,8 +32,7 @@ pub(super) fn record(step: &mut ApplyContext<'_>, report: &EntryPointReport) {
         status.published.clone_from(&report.nodes);
         let mut names: Vec<_> = report.nodes.values().map(|node| node.name.as_str()).collect();
         names.sort_unstable();
-        let message = format!("the entry point leads to {}", names.join(", "));
-        step.event(EventSeverity::Info, EventReason::EntryPointChanged, EventSubject::Cluster, message);
+        step.inform(EventReason::EntryPointChanged, format!("the entry point leads to {}", names.join(", ")));
     }
     step.put_settings(settings);
 }
@@ -51,5 +49,5 @@ pub(in crate::apply) fn suspend(step: &mut ApplyContext<'_>) {
         "the entry point is suspended, because the original cluster may still use it; to take it over, run \
         skein cluster entry-point set again"
             .to_owned();
-    step.event(EventSeverity::Warning, EventReason::EntryPointChanged, EventSubject::Cluster, message);
+    step.warn(EventReason::EntryPointChanged, message);
 }

@@ -67,12 +67,8 @@ fn report(step: &mut ApplyContext<'_>, node: &mut Node, status: &MachineStatus) 
     let before = std::mem::replace(&mut known.machine, status.clone());
     known.required_since = status.reboot_required.then(|| known.required_since.unwrap_or(step.state.time));
     if status.shutting_down && !before.shutting_down {
-        step.node_event(
-            Info,
-            EventReason::NodeShuttingDown,
-            node,
-            format!("node {} is shutting down", node.description.name),
-        );
+        let message = format!("node {} is shutting down", node.description.name);
+        step.node_event(Info, EventReason::NodeShuttingDown, node, message);
     }
 }
 

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use skein_common::{
     NodeId, PoolId, Revision,
     cause::recorded::FailedCall,
-    event::{EventReason, EventSeverity, EventSubject},
+    event::EventReason,
     node::{Availability, Liveness, maintenance::DrainedBy},
     pool::{
         HourlyCost, ManualSize, Pool, PoolAction, PoolActionKind as Kind, PoolNode, PoolPhase, PoolSpec,
@@ -59,12 +59,7 @@ pub(in crate::apply) fn create(
         obstacles: BTreeMap::new(),
     };
     step.put_pool(pool);
-    emit_pool_event(
-        step,
-        EventSeverity::Info,
-        EventReason::PoolCreated,
-        format!("pool {} created", spec.name),
-    );
+    step.inform(EventReason::PoolCreated, format!("pool {} created", spec.name));
     Ok(CommandOutcome::Pool(id))
 }
 
@@ -96,12 +91,7 @@ pub(in crate::apply) fn update(
     // After a settings change, the provider is retried immediately, so that the user sees whether the change helped.
     let pool = Pool { spec: spec.clone(), failures: 0, retry_at: None, ..pool };
     step.put_pool(pool);
-    emit_pool_event(
-        step,
-        EventSeverity::Info,
-        EventReason::PoolChanged,
-        format!("pool {} updated", spec.name),
-    );
+    step.inform(EventReason::PoolChanged, format!("pool {} updated", spec.name));
     Ok(CommandOutcome::Pool(id))
 }
 
@@ -136,7 +126,7 @@ pub(in crate::apply) fn scale(
     pool.manual = size;
     note(step, &mut pool, Kind::Scaled, "", &reason);
     step.put_pool(pool);
-    emit_pool_event(step, EventSeverity::Info, EventReason::PoolScaled, format!("pool {name}: {reason}"));
+    step.inform(EventReason::PoolScaled, format!("pool {name}: {reason}"));
     Ok(CommandOutcome::Pool(id))
 }
 
@@ -156,7 +146,7 @@ pub(in crate::apply) fn delete(
             ));
     }
     step.state.pools.remove(&id);
-    emit_pool_event(step, EventSeverity::Info, EventReason::PoolDeleted, format!("pool {name} deleted"));
+    step.inform(EventReason::PoolDeleted, format!("pool {name} deleted"));
     Ok(CommandOutcome::Done)
 }
 
@@ -222,7 +212,7 @@ fn request_machine(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep)
     pool.last_grown_at = Some(now);
     note(step, pool, Kind::Asked, &one.node, &one.reason);
     let message = format!("pool {}: requested node {}: {}", pool.spec.name, one.node, one.reason);
-    emit_pool_event(step, EventSeverity::Info, EventReason::PoolGrows, message);
+    step.inform(EventReason::PoolGrows, message);
     Some(())
 }
 
@@ -349,7 +339,7 @@ fn start_removal(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, k
     super::maintenance::leave_traffic(step, id);
     note(step, pool, kind, &one.node, &one.reason);
     let message = format!("pool {}: removing node {}: {}", pool.spec.name, one.node, one.reason);
-    emit_pool_event(step, EventSeverity::Info, EventReason::PoolShrinks, message);
+    step.inform(EventReason::PoolShrinks, message);
     Some(())
 }
 
@@ -373,7 +363,7 @@ fn keep(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<
     set_availability(step, id, Availability::Active)?;
     note(step, pool, Kind::Kept, &one.node, &one.reason);
     let message = format!("pool {}: keeping node {}: {}", pool.spec.name, one.node, one.reason);
-    emit_pool_event(step, EventSeverity::Info, EventReason::PoolKeeps, message);
+    step.inform(EventReason::PoolKeeps, message);
     Some(())
 }
 
@@ -424,17 +414,12 @@ fn gone(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<
         // again.
         node::delete(step, node.id, None, true).ok()?;
     }
-    let (severity, what) = if expected {
-        (EventSeverity::Info, EventReason::PoolNodeGone)
+    let message = format!("pool {}: node {} is gone: {}", pool.spec.name, one.node, one.reason);
+    if expected {
+        step.inform(EventReason::PoolNodeGone, message);
     } else {
-        (EventSeverity::Warning, EventReason::PoolNodeLost)
-    };
-    emit_pool_event(
-        step,
-        severity,
-        what,
-        format!("pool {}: node {} is gone: {}", pool.spec.name, one.node, one.reason),
-    );
+        step.warn(EventReason::PoolNodeLost, message);
+    }
     Some(())
 }
 
@@ -446,7 +431,7 @@ fn fail(step: &mut ApplyContext<'_>, pool: &mut Pool, reason: &str) -> Option<()
         reason.clone_into(&mut pool.trouble);
         note(step, pool, Kind::Failed, "", reason);
         let message = format!("scaling of pool {} suspended: {reason}", pool.spec.name);
-        emit_pool_event(step, EventSeverity::Warning, EventReason::PoolProviderFailed, message);
+        step.warn(EventReason::PoolProviderFailed, message);
     }
     Some(())
 }
@@ -458,7 +443,7 @@ fn recover(step: &mut ApplyContext<'_>, pool: &mut Pool, reason: &str) -> Option
     clear_failures(pool);
     note(step, pool, Kind::Recovered, "", reason);
     let message = format!("scaling of pool {} resumed: {reason}", pool.spec.name);
-    emit_pool_event(step, EventSeverity::Info, EventReason::PoolProviderRecovered, message);
+    step.inform(EventReason::PoolProviderRecovered, message);
     Some(())
 }
 
@@ -475,13 +460,4 @@ fn known(step: &ApplyContext<'_>, id: PoolId) -> Result<Pool, Rejection> {
 fn note(step: &ApplyContext<'_>, pool: &mut Pool, kind: Kind, node: &str, reason: &str) {
     let (node, reason) = (node.to_owned(), reason.to_owned());
     pool.record(PoolAction { at: step.state.time, kind, node, reason });
-}
-
-fn emit_pool_event(
-    step: &mut ApplyContext<'_>,
-    severity: EventSeverity,
-    reason: EventReason,
-    message: String,
-) {
-    step.event(severity, reason, EventSubject::Cluster, message);
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use skein_common::{
     NodeId, ServiceId,
-    event::{EventReason, EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity},
     instance::Slot,
     node::{Liveness, Node},
 };
@@ -63,11 +63,12 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         VolumeEffect::RestoreDismissed { service, slot } => dismiss_restore(step, *service, *slot),
         VolumeEffect::Skipped { service, message } => {
             if let Some(service) = step.state.service(*service).cloned() {
+                let message = message.clone();
                 step.service_event(
                     EventSeverity::Warning,
                     EventReason::VolumeFilesSkipped,
                     &service,
-                    message.clone(),
+                    message,
                 );
             }
         }
@@ -173,7 +174,7 @@ fn set_holders(step: &mut ApplyContext<'_>, backup_holders: BackupHolders) {
     if before.backup_holders.nodes != backup_holders.nodes && !backup_holders.nodes.is_empty() {
         let names: Vec<_> = backup_holders.nodes.iter().map(|node| step.state.node_name(*node)).collect();
         let message = format!("volume backups are stored on {}", names.join(" and "));
-        step.event(EventSeverity::Info, EventReason::BackupHoldersChanged, EventSubject::Cluster, message);
+        step.inform(EventReason::BackupHoldersChanged, message);
     }
     if before.backup_holders != backup_holders {
         step.put_settings(ClusterSettings { backup_holders, ..before });
@@ -233,16 +234,11 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
             step.state.volumes.forget_last_backups(service, id);
         }
         (VolumeWork::Prune { .. }, TaskStep::Succeeded) if !task.problem.is_empty() => {
-            step.event(
-                EventSeverity::Warning,
-                EventReason::BackupsDeletedEarly,
-                EventSubject::Cluster,
-                task.problem.clone(),
-            );
+            step.warn(EventReason::BackupsDeletedEarly, task.problem.clone());
         }
         (work, TaskStep::Failed) if work.replica().is_none() => {
             let message = format!("failed to {} {}: {}", work.name(), task.target, task.problem);
-            step.event(EventSeverity::Warning, EventReason::VolumeTaskFailed, EventSubject::Cluster, message);
+            step.warn(EventReason::VolumeTaskFailed, message);
         }
         _ => {}
     }

@@ -9,7 +9,10 @@ use skein_common::{
     ConfigId, Revision, ServiceId,
     cause::recorded::PAUSED_BY_USER,
     cluster::NetworkMode,
-    event::{EventReason, EventSeverity},
+    event::{
+        EventReason,
+        EventSeverity::{self, Info, Warning},
+    },
     service::{
         Generation, RouteAuth, ServiceSpec, lost_access_rules,
         rollout::{Rollout, RolloutControl, RolloutPhase},
@@ -91,7 +94,7 @@ pub(in crate::apply) fn control(
     let rollout = Some(Rollout { changed_at: at, ..rollout });
     let service = Service { rollout, updated_at: at, ..service };
     step.put_service(service.clone());
-    step.service_event(EventSeverity::Info, reason, &service, message);
+    step.service_event(Info, reason, &service, message);
     Ok(CommandOutcome::Service(id))
 }
 
@@ -170,7 +173,7 @@ fn roll_back_to(
         block_dependents(step, service);
     }
     step.put_service(back.clone());
-    step.service_event(EventSeverity::Warning, EventReason::RolloutRolledBack, &back, message);
+    step.service_event(Warning, EventReason::RolloutRolledBack, &back, message);
     job_updates::update_waiting_runs(step, &back);
     Ok(CommandOutcome::Service(service.id))
 }
@@ -302,24 +305,20 @@ fn decide(
     let reason = conclusion.reason.clone();
     let (severity, event, phase) = match conclusion.verdict {
         RolloutVerdict::CanariesReady => {
-            (EventSeverity::Info, EventReason::RolloutAwaitsPromotion, RolloutPhase::AwaitingPromotion)
+            (Info, EventReason::RolloutAwaitsPromotion, RolloutPhase::AwaitingPromotion)
         }
         RolloutVerdict::Promote => {
             let promoted = Rollout { phase: RolloutPhase::Running, promoted: true, ..rollout };
-            return (EventSeverity::Info, EventReason::RolloutPromoted, promoted);
+            return (Info, EventReason::RolloutPromoted, promoted);
         }
-        RolloutVerdict::Complete => {
-            (EventSeverity::Info, EventReason::RolloutCompleted, RolloutPhase::Completed)
-        }
-        RolloutVerdict::Pause => (EventSeverity::Warning, EventReason::RolloutPaused, RolloutPhase::Paused),
-        RolloutVerdict::Continue => {
-            (EventSeverity::Warning, EventReason::RolloutFailing, RolloutPhase::Running)
-        }
+        RolloutVerdict::Complete => (Info, EventReason::RolloutCompleted, RolloutPhase::Completed),
+        RolloutVerdict::Pause => (Warning, EventReason::RolloutPaused, RolloutPhase::Paused),
+        RolloutVerdict::Continue => (Warning, EventReason::RolloutFailing, RolloutPhase::Running),
         RolloutVerdict::RollBack | RolloutVerdict::Revert => {
             let reason =
                 refused.map_or(reason.clone(), |refusal| format!("{reason}; cannot go back: {refusal}"));
             let paused = Rollout { phase: RolloutPhase::Paused, reason, ..rollout };
-            return (EventSeverity::Warning, EventReason::RolloutPaused, paused);
+            return (Warning, EventReason::RolloutPaused, paused);
         }
     };
     (severity, event, Rollout { phase, reason, ..rollout })

@@ -1,7 +1,10 @@
 //! Applies the liveness controller's verdicts on nodes.
 
 use skein_common::{
-    event::{EventReason, EventSeverity},
+    event::{
+        EventReason,
+        EventSeverity::{Info, Warning},
+    },
     node::{Liveness, Node},
 };
 
@@ -40,24 +43,18 @@ pub(crate) fn judge(step: &mut ApplyContext<'_>, verdicts: &[LivenessChange]) ->
 fn emit_liveness_event(step: &mut ApplyContext<'_>, node: &Node) {
     let name = &node.description.name;
     let (severity, reason, message) = match node.liveness {
-        Liveness::Ready => {
-            (EventSeverity::Info, EventReason::NodeReady, format!("node {name} is ready again"))
+        Liveness::Ready => (Info, EventReason::NodeReady, format!("node {name} is ready again")),
+        Liveness::Down if node.maintenance.machine.shutting_down => {
+            (Info, EventReason::NodeDown, format!("node {name} is down: its machine has shut down"))
         }
-        Liveness::Down if node.maintenance.machine.shutting_down => (
-            EventSeverity::Info,
-            EventReason::NodeDown,
-            format!("node {name} is down: its machine has shut down"),
-        ),
         Liveness::Unknown => (
-            EventSeverity::Warning,
+            Warning,
             EventReason::NodeUnknown,
             format!("node {name} is not responding: {}", node.liveness_reason),
         ),
-        Liveness::Down => (
-            EventSeverity::Warning,
-            EventReason::NodeDown,
-            format!("node {name} is down: {}", node.liveness_reason),
-        ),
+        Liveness::Down => {
+            (Warning, EventReason::NodeDown, format!("node {name} is down: {}", node.liveness_reason))
+        }
     };
     step.node_event(severity, reason, node, message);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skein_common::{
     NodeId, PoolId,
-    event::{EventReason, EventSeverity},
+    event::EventReason,
     node::{Availability, Liveness, maintenance::DrainedBy},
     placement::constraint::POOL_LABEL,
     pool::{
@@ -15,7 +15,7 @@ use skein_common::{
     },
 };
 
-use super::{clear_failures, emit_pool_event, known, note, request_machine, start_removal};
+use super::{clear_failures, known, note, request_machine, start_removal};
 use crate::{
     apply::{
         ApplyCommandResult, ApplyContext,
@@ -210,7 +210,7 @@ pub(super) fn discard(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolSt
         (record.phase, record.phase_at) = (PoolPhase::Deleting, step.state.time);
         record.reason.clone_from(&one.reason);
         let message = format!("pool {}: node {} is lost: {}", pool.spec.name, one.node, one.reason);
-        emit_pool_event(step, EventSeverity::Warning, EventReason::PoolNodeLost, message);
+        step.warn(EventReason::PoolNodeLost, message);
     }
     Some(())
 }
@@ -228,7 +228,7 @@ pub(super) fn vanish(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolSte
     node::liveness::judge(step, verdict.as_slice()).ok()?;
     record.vanished = true;
     let message = format!("pool {}: node {} is lost, but is kept: {}", pool.spec.name, one.node, one.reason);
-    emit_pool_event(step, EventSeverity::Warning, EventReason::PoolNodeLost, message);
+    step.warn(EventReason::PoolNodeLost, message);
     Some(())
 }
 
@@ -243,12 +243,7 @@ pub(super) fn report(
     }
     if pool.obstacles.insert(obstacle, reason.to_owned()).is_none() {
         note(step, pool, Kind::Blocked, "", reason);
-        emit_pool_event(
-            step,
-            EventSeverity::Warning,
-            EventReason::PoolBlocked,
-            format!("pool {}: {reason}", pool.spec.name),
-        );
+        step.warn(EventReason::PoolBlocked, format!("pool {}: {reason}", pool.spec.name));
     }
     Some(())
 }
