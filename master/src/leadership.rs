@@ -445,10 +445,8 @@ pub async fn announce(store: Store, me: MemberNode, is_listed: bool, stop: Cance
                     }
                     // Another change is in progress, or there is no leader.
                     Err(error) => {
-                        tracing::debug!(
-                            error = &error as &dyn Error,
-                            "failed to announce this master's addresses; retrying"
-                        );
+                        let error = &error as &dyn Error;
+                        tracing::debug!(error, "failed to announce this master's addresses; retrying");
                     }
                 }
             }

@@ -184,10 +184,8 @@ pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<RestoreSummary,
             if folder.exists()
                 && let Err(error) = copy_other_files(&folder, new)
             {
-                tracing::warn!(
-                    error = &error as &dyn Error,
-                    "some files in the old data directory were not copied"
-                );
+                let error = &error as &dyn Error;
+                tracing::warn!(error, "some files in the old data directory were not copied");
             }
             Ok(())
         };

@@ -161,13 +161,8 @@ impl ServiceService for Api {
         let (reference, replicas, expected, write) =
             decode::scale_service(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
-        let written = self
-            .run_with_storage(
-                &write,
-                CommandKind::ScaleService { id, expected, replicas, stops: true },
-                intent,
-            )
-            .await?;
+        let kind = CommandKind::ScaleService { id, expected, replicas, stops: true };
+        let written = self.run_with_storage(&write, kind, intent).await?;
         Ok(Response::new(ScaleServiceResponse { service: Some(shown(&written)?) }))
     }
 
@@ -180,9 +175,8 @@ impl ServiceService for Api {
             decode::control_rollout(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let control = service_rollback::control(&self.store.snapshot(), id, control);
-        let written = self
-            .run_with_storage(&write, CommandKind::ControlRollout { id, expected, control }, intent)
-            .await?;
+        let kind = CommandKind::ControlRollout { id, expected, control };
+        let written = self.run_with_storage(&write, kind, intent).await?;
         Ok(Response::new(ControlRolloutResponse { service: Some(shown(&written)?) }))
     }
 
@@ -362,18 +356,7 @@ fn apply_result(service: &v1::Service, revision: Revision) -> v1::ApplyResult {
 /// The service that a command changed, in the resulting state.
 fn shown(written: &WriteResult) -> Result<v1::Service, CallError> {
     let gone = || Rejection::NotFound { kind: ObjectKind::Service, id: String::new() };
-    let id = match &written.outcome {
-        CommandOutcome::Service(id) => *id,
-        CommandOutcome::Node(_)
-        | CommandOutcome::Config(_)
-        | CommandOutcome::Cluster(_)
-        | CommandOutcome::Done
-        | CommandOutcome::Pool(_)
-        | CommandOutcome::Deployment(_)
-        | CommandOutcome::Silence(_) => {
-            return Err(gone().into());
-        }
-    };
+    let CommandOutcome::Service(id) = written.outcome else { return Err(gone().into()) };
     let service = written.state.service(id).ok_or_else(gone)?;
     Ok(view::service(&written.state, &current_call::scope(), service))
 }

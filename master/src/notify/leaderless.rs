@@ -61,10 +61,8 @@ async fn watch(store: Store, notifier: Notifier) {
             saved.clone_from(&unresolved);
             let directory = store.data_dir().to_owned();
             if let Err(error) = blocking::run(move || save(&directory, unresolved.as_ref())).await {
-                tracing::warn!(
-                    error = &error as &dyn Error,
-                    "failed to save the state of the no-leader alert"
-                );
+                let error = &error as &dyn Error;
+                tracing::warn!(error, "failed to save the state of the no-leader alert");
             }
         }
     }

@@ -150,14 +150,8 @@ impl LeaderVolumes {
 
     fn start_call(self: &Arc<Self>, task: Arc<VolumeTask>) {
         let (this, cancel) = (self.clone(), CancellationToken::new());
-        self.tasks.lock().open_call(
-            &task,
-            AgentCall {
-                progress: None,
-                phase: v1::BackupPhase::Unspecified,
-                _cancel: cancel.clone().drop_guard(),
-            },
-        );
+        let (phase, guard) = (v1::BackupPhase::Unspecified, cancel.clone().drop_guard());
+        self.tasks.lock().open_call(&task, AgentCall { progress: None, phase, _cancel: guard });
         self.streams.tasks.spawn_until_end(async move {
             cancel.run_until_cancelled(this.follow_call(&task)).await;
         });
@@ -203,11 +197,8 @@ impl LeaderVolumes {
                 TaskNews::Finished(task) if task.step == TaskStep::Succeeded => return Ok(outcome),
                 TaskNews::Finished(task) => {
                     // The error of a call has a more specific status code.
-                    let cause = outcome
-                        .0
-                        .into_values()
-                        .find_map(Result::err)
-                        .filter(|_| task.step == TaskStep::Failed);
+                    let error = outcome.0.into_values().find_map(Result::err);
+                    let cause = error.filter(|_| task.step == TaskStep::Failed);
                     return Err(cause.unwrap_or_else(|| VolumeError::Rejected(task.problem.clone())));
                 }
             }

@@ -93,13 +93,8 @@ impl LeaderVolumes {
         }
         let queries =
             paths.into_iter().map(|source| v1::StorageQuery { source, ..Default::default() }).collect();
-        let survey = self
-            .survey(v1::SurveyStorageRequest {
-                queries,
-                node_ids: vec![node.to_string()],
-                ..Default::default()
-            })
-            .await;
+        let node_ids = vec![node.to_string()];
+        let survey = self.survey(v1::SurveyStorageRequest { queries, node_ids, ..Default::default() }).await;
         let node = state.node_name(node);
         let report = survey.nodes.first().ok_or_else(|| VolumeError::NotSurveyed { node: node.clone() })?;
         report.found.iter().find(|one| one.has_data).map_or(Ok(()), |taken| {
@@ -117,11 +112,8 @@ impl LeaderVolumes {
             sleep(EXPIRY_INTERVAL).await;
             for (node, volume) in self.store.snapshot().volumes().expired_volumes(self.store.now()) {
                 if let Err(error) = self.delete_if_expired(node, volume.clone()).await {
-                    tracing::info!(
-                        volume,
-                        error = &error as &dyn Error,
-                        "failed to delete an expired volume"
-                    );
+                    let error = &error as &dyn Error;
+                    tracing::info!(volume, error, "failed to delete an expired volume");
                 }
             }
         }

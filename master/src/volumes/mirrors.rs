@@ -60,11 +60,8 @@ pub async fn arbitrate(
     let (mut status, stored) = match request {
         Request::Report { status, stored } => (status, stored),
         Request::Propose(command) => {
-            if propose(mirrors::command(name, MirrorCommand::Propose { node, command }))
-                .await?
-                .outcome
-                .is_ok()
-            {
+            let kind = mirrors::command(name, MirrorCommand::Propose { node, command });
+            if propose(kind).await?.outcome.is_ok() {
                 return Ok(Response::Committed);
             }
             store.linearize().await?;

@@ -22,20 +22,14 @@ impl LeaderVolumes {
                 Ok(()) => Ok(()),
                 Err(MembershipError::Refused(reason)) => Err(reason),
                 Err(error @ (MembershipError::NoLeader | MembershipError::Unknown(_))) => {
-                    tracing::info!(
-                        master,
-                        error = &error as &dyn Error,
-                        "cannot remove a retired master; retrying"
-                    );
+                    let error = &error as &dyn Error;
+                    tracing::info!(master, error, "cannot remove a retired master; retrying");
                     continue;
                 }
             };
             if let Err(error) = self.decide(|planner| Ok(planner.master_removed(id, result))).await {
-                tracing::info!(
-                    master,
-                    error = &error as &dyn Error,
-                    "cannot record the removal of a master; retrying"
-                );
+                let error = &error as &dyn Error;
+                tracing::info!(master, error, "cannot record the removal of a master; retrying");
             }
         }
     }

@@ -56,11 +56,8 @@ pub fn read(state: &ClusterState, nodes: Vec<v1::NodeStorage>) -> StartSurvey {
             ports: ports.collect(),
             images: images.into_iter().collect(),
         };
-        survey.insert(
-            state,
-            node,
-            UnmetNeeds { missing, image_platforms: image_platforms.into_iter().collect() },
-        );
+        let unmet = UnmetNeeds { missing, image_platforms: image_platforms.into_iter().collect() };
+        survey.insert(state, node, unmet);
     }
     survey
 }

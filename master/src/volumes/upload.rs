@@ -59,10 +59,8 @@ impl LeaderVolumes {
         if let VolumeWork::PruneOutside { service } = task.work {
             let rules = state.service(service).and_then(|service| prune(&self.planner(), service));
             let request = Task::Prune(rules.unwrap_or_default());
-            return self
-                .prepare_call(&state, task.node, request, Vec::new(), on_progress)
-                .run_in(outside)
-                .await;
+            let call = self.prepare_call(&state, task.node, request, Vec::new(), on_progress);
+            return call.run_in(outside).await;
         }
         let to = repository(&state, &self.security, outside)?;
         let content = self.save_state(&to).await.map_err(|cause| {

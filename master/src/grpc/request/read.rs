@@ -63,19 +63,15 @@ pub async fn find<T>(store: &Store, look: impl Fn(&ClusterState) -> Result<T, Re
 /// The service with this id or name.
 pub fn service(state: &ClusterState, reference: &str) -> Result<Arc<Service>, Rejection> {
     let by_id = reference.parse().ok().and_then(|id| state.service(id));
-    by_id
-        .or_else(|| state.service_by_name(reference))
-        .cloned()
-        .ok_or_else(|| missing(ObjectKind::Service, reference))
+    let found = by_id.or_else(|| state.service_by_name(reference));
+    found.cloned().ok_or_else(|| missing(ObjectKind::Service, reference))
 }
 
 /// The node with this id or name.
 pub fn node(state: &ClusterState, reference: &str) -> Result<Arc<Node>, Rejection> {
     let by_id = reference.parse().ok().and_then(|id| state.node(id));
-    by_id
-        .or_else(|| state.node_by_name(reference))
-        .cloned()
-        .ok_or_else(|| missing(ObjectKind::Node, reference))
+    let found = by_id.or_else(|| state.node_by_name(reference));
+    found.cloned().ok_or_else(|| missing(ObjectKind::Node, reference))
 }
 
 /// The latest instance that the reference can mean.

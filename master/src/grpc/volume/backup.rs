@@ -51,13 +51,8 @@ pub(super) async fn back_up(
                 let node =
                     volumes.reach(&[node.ok_or_else(|| VolumeError::NoVolumes { name: name() })?]).await?;
                 let on_progress = |_, progress| caller.progress(response(News::Progress(progress)));
-                let done = volumes
-                    .execute(
-                        VolumeWork::Backup { service, slot, fresh_start, omits_host_paths: false },
-                        node,
-                        on_progress,
-                    )
-                    .await?;
+                let work = VolumeWork::Backup { service, slot, fresh_start, omits_host_paths: false };
+                let done = volumes.execute(work, node, on_progress).await?;
                 let mut backup = done.of(TaskStep::Saving)?.backups.pop().unwrap_or_default();
                 backup.warnings.extend(unsaved_data(&volumes.planner().state, (service, slot)));
                 let on_progress = |progress| caller.progress(response(News::Progress(progress)));

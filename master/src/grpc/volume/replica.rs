@@ -171,13 +171,8 @@ pub(super) fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica
     let live = state.instances_of(service.id).filter(|instance| instance.is_live());
     let mut slots: BTreeSet<Slot> = live.map(|instance| instance.slot).collect();
     if service.is_stopped() {
-        slots.extend(
-            state
-                .volumes()
-                .known_slots(service.id)
-                .into_iter()
-                .filter(|slot| state.volumes().pinned_node(service.id, *slot).is_some()),
-        );
+        let known = state.volumes().known_slots(service.id).into_iter();
+        slots.extend(known.filter(|slot| state.volumes().pinned_node(service.id, *slot).is_some()));
     }
     slots.extend(state.volumes().saved_replicas(&service).into_iter().map(|(slot, _)| slot));
     if slots.is_empty() {
