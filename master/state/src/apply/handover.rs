@@ -145,7 +145,9 @@ pub(super) fn check_removal(state: &ClusterState, id: ServiceId) -> Result<(), R
         return Ok(());
     };
     let (name, stack) = (&old.name, old.stack());
-    Precondition::InUse.reject(format!("{name} still serves its {frontend}, and would stop too: run skein stack rollback {stack}, or remove {name} first"))
+    Precondition::InUse.reject(format!(
+        "{name} still serves its {frontend}, and would stop too: run skein stack rollback {stack}, or remove {name} first"
+    ))
 }
 
 /// Ends the handovers from a service that a user removes.

@@ -43,8 +43,10 @@ pub(super) fn join_node(
     let owner = step.state.node(node).map(|known| known.description.name.clone());
     let has_other_key = own.is_none() && step.state.access.node_keys.contains_key(&node);
     if has_other_key && owner.is_some_and(|owner| owner != *only) {
-        return Precondition::InvalidToken.reject(format!("this node already has a key: to replace the key, create a token for this node with skein cluster \
-             join-token node --node {name}"));
+        return Precondition::InvalidToken.reject(format!(
+            "this node already has a key: to replace the key, create a token for this node with skein cluster \
+             join-token node --node {name}"
+        ));
     }
     let is_bound =
         step.state.follows(ReplayRule::NodeKeyRules) && !only.is_empty() && !token.join.allow_rename;

@@ -54,15 +54,15 @@ pub(in crate::apply) fn register(
         None => join(step, id, description, incarnation),
         Some(node) if incarnation < node.incarnation => {
             return Precondition::NodeConflict.reject(format!(
-                    "node {} is already registered with incarnation {}, which is newer than {incarnation}: two agents share a data directory, or the directory was restored from a copy",
-                    node.description.name, node.incarnation
-                ));
+                "node {} is already registered with incarnation {}, which is newer than {incarnation}: two agents share a data directory, or the directory was restored from a copy",
+                node.description.name, node.incarnation
+            ));
         }
         Some(node) if incarnation == node.incarnation && is_elsewhere(&node.description, description) => {
             return Precondition::NodeConflict.reject(format!(
-                    "node {} at {} is already registered with incarnation {incarnation}: two agents have copies of the same data directory; delete one of the copies",
-                    node.description.name, node.description.address
-                ));
+                "node {} at {} is already registered with incarnation {incarnation}: two agents have copies of the same data directory; delete one of the copies",
+                node.description.name, node.description.address
+            ));
         }
         Some(node) => rejoin(step, &node, description, incarnation),
     }

@@ -141,9 +141,9 @@ pub(in crate::apply) fn delete(
     let name = &pool.spec.name;
     if !force && !pool.nodes.is_empty() {
         return Precondition::InUse.reject(format!(
-                "pool {name} has {} nodes: set min to 0 and wait until the pool is empty, or use force to delete the pool and keep its nodes",
-                pool.nodes.len()
-            ));
+            "pool {name} has {} nodes: set min to 0 and wait until the pool is empty, or use force to delete the pool and keep its nodes",
+            pool.nodes.len()
+        ));
     }
     step.state.pools.remove(&id);
     step.inform(EventReason::PoolDeleted, format!("pool {name} deleted"));

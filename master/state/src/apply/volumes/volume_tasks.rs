@@ -63,13 +63,8 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         VolumeEffect::RestoreDismissed { service, slot } => dismiss_restore(step, *service, *slot),
         VolumeEffect::Skipped { service, message } => {
             if let Some(service) = step.state.service(*service).cloned() {
-                let message = message.clone();
-                step.service_event(
-                    EventSeverity::Warning,
-                    EventReason::VolumeFilesSkipped,
-                    &service,
-                    message,
-                );
+                let reason = EventReason::VolumeFilesSkipped;
+                step.service_event(EventSeverity::Warning, reason, &service, message.clone());
             }
         }
         VolumeEffect::Saved { service, slot, backup } => {

@@ -114,10 +114,10 @@ pub(in crate::apply) fn scale_manually(
     };
     if replicas != 0 && !(policy.min..=policy.max).contains(&replicas) {
         return Precondition::OutOfBounds.reject(format!(
-                "cannot scale to {replicas}, outside the autoscaling range of {} to {} for service {}: change the \
+            "cannot scale to {replicas}, outside the autoscaling range of {} to {} for service {}: change the \
                  policy's min or max, or set its mode to off, then apply; to stop the service, scale it to 0",
-                policy.min, policy.max, service.spec.name
-            ));
+            policy.min, policy.max, service.spec.name
+        ));
     }
     let at = step.state.time;
     let before = service.spec.replicas().unwrap_or_default();

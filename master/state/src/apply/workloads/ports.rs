@@ -29,8 +29,8 @@ pub(super) fn check_ports(state: &ClusterState, id: ServiceId, spec: &ServiceSpe
         let sharer = state.sharing(number).map(|(owner, _)| owner).find(|owner| *owner != id);
         if let Some(name) = sharer.filter(|_| port.protocol == Protocol::Tcp).and_then(named) {
             return Precondition::PortTaken.reject(format!(
-                    "spec.ports[{position}].published_port: {number}/tcp is shared by routes, of service {name} among others"
-                ));
+                "spec.ports[{position}].published_port: {number}/tcp is shared by routes, of service {name} among others"
+            ));
         }
         let owner = state.ingress_owner(port.protocol, number).filter(|owner| *owner != id);
         if let Some(owner) = owner.and_then(|owner| state.services.get(&owner)) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skein_common::service::{Mount, ServiceSpec};
 
 use crate::{
-    apply::command::{Precondition, Rejection},
+    command::{Precondition, Rejection},
     state::ClusterState,
 };
 
@@ -60,8 +60,11 @@ fn inherit(state: &ClusterState, spec: &ServiceSpec, mount: &mut Mount) -> Resul
         None => !home.tracked.is_empty() && mount.options.files.as_ref().is_some_and(|sent| !sent.is_empty()),
     };
     if mount.inherit_home(known) && may_differ {
-        return Precondition::StorageConflict.reject(format!("the files that Git tracks in {home} can change only in the project's home, {}: check out the version \
-             there, and run skein compose up ", home.project));
+        return Precondition::StorageConflict.reject(format!(
+            "the files that Git tracks in {home} can change only in the project's home, {}: check out the version \
+             there, and run skein compose up ",
+            home.project
+        ));
     }
     Ok(())
 }

@@ -108,8 +108,11 @@ fn check_single_change(state: &ClusterState, service: &Service, to: Generation) 
         "" => "update the service".to_owned(),
         stack => format!("run skein stack rollback {stack}"),
     };
-    Precondition::NoEarlierGeneration.reject(format!("service {} was changed in place after generation {} was deployed: to undo only that change, {undo}; to undo \
-         both, add --to {to}", service.spec.name, amended.generation))
+    Precondition::NoEarlierGeneration.reject(format!(
+        "service {} was changed in place after generation {} was deployed: to undo only that change, {undo}; to undo \
+         both, add --to {to}",
+        service.spec.name, amended.generation
+    ))
 }
 
 /// `failure`: the reason for an automatic rollback; `None` = a user requested it.
@@ -124,7 +127,9 @@ fn roll_back_to(
     let kept = kept_spec(step.state, service, to)?;
     if let Some((frontend, _)) = step.state.handovers_to(service.id).next() {
         let stack = service.spec.stack();
-        return Precondition::InUse.reject(format!("service {name} is taking over {frontend}, which a rollback of this service alone would remove: run skein stack rollback {stack}"));
+        return Precondition::InUse.reject(format!(
+            "service {name} is taking over {frontend}, which a rollback of this service alone would remove: run skein stack rollback {stack}"
+        ));
     }
     // The number of replicas is not part of the rollback.
     let mut spec = ServiceSpec { mode: service.spec.mode, ..ServiceSpec::clone(&kept) };

@@ -10,7 +10,7 @@ use skein_common::{
 };
 
 use crate::{
-    apply::command::{Precondition, Rejection},
+    command::{Precondition, Rejection},
     state::ClusterState,
 };
 
