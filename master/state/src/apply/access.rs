@@ -84,7 +84,7 @@ fn announce(step: &mut ApplyContext<'_>, reason: EventReason, message: String) -
     Ok(CommandOutcome::Done)
 }
 
-fn missing(kind: ObjectKind, id: impl ToString) -> Rejection {
+pub(super) fn missing(kind: ObjectKind, id: impl ToString) -> Rejection {
     Rejection::NotFound { kind, id: id.to_string() }
 }
 

@@ -69,6 +69,11 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandRes
     Ok(CommandOutcome::Done)
 }
 
+pub(super) fn stop(step: &mut ApplyContext<'_>, instance: InstanceId, reason: String) {
+    let desired = DesiredState::Stop;
+    desire(step, &DesiredChange { instance, desired, lost: false, only_live: false, reason });
+}
+
 /// Whether the plan ends the instance because its service was pruned, and a deployment has since taken that back.
 fn is_revived(state: &ClusterState, plan: &Plan, id: InstanceId) -> bool {
     let service = state.instance(id).and_then(|instance| state.service(instance.service));

@@ -14,7 +14,7 @@ use super::{
     ApplyCommandResult, ApplyContext, plan,
     workloads::{completions, service::changeable},
 };
-use crate::command::{CommandOutcome, DesiredChange, NewInstance, ObjectKind, Precondition, Rejection};
+use crate::command::{CommandOutcome, NewInstance, ObjectKind, Precondition, Rejection};
 
 pub(super) fn instance(
     step: &mut ApplyContext<'_>,
@@ -67,13 +67,7 @@ pub(super) fn failed_replicas(step: &mut ApplyContext<'_>, id: ServiceId) -> boo
 
 fn replace(step: &mut ApplyContext<'_>, old: &Instance, successor: InstanceId, generation: Generation) {
     let reason = format!("restarted by {}", step.actor_name());
-    let stop = DesiredChange {
-        instance: old.id,
-        desired: DesiredState::Stop,
-        lost: false,
-        only_live: false,
-        reason,
-    };
+
     let new = NewInstance {
         id: successor,
         service: old.service,
@@ -87,7 +81,7 @@ fn replace(step: &mut ApplyContext<'_>, old: &Instance, successor: InstanceId, g
         moves_to: None,
         explanation: String::new(),
     };
-    plan::desire(step, &stop);
+    plan::stop(step, old.id, reason);
     completions::forget(step, old.service, old.slot);
     plan::create(step, &new);
 }

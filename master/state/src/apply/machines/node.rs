@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use skein_common::{
     NodeId, Revision,
     event::{EventReason, EventSeverity},
+    instance::Slot,
     node::{Availability, Liveness, Node, NodeDescription},
     routed::NodeNetwork,
 };
@@ -19,7 +20,7 @@ use super::{maintenance, pool_nodes, pool_verification};
 use crate::{
     apply::{
         ApplyCommandResult, ApplyContext,
-        access::node_keys,
+        access::{self, node_keys},
         check_etag,
         instances::observe::progress::{self, ProgressEvent, ProgressOutcome},
         jobs::job,
@@ -199,8 +200,7 @@ fn change(
     labels: Option<&BTreeMap<String, String>>,
     drain_within: Option<Duration>,
 ) -> ApplyCommandResult {
-    let before = step.state.nodes.get(&id).cloned().ok_or_else(|| not_found(id))?;
-    check_etag(ObjectKind::Node, expected, before.modified_revision)?;
+    let before = known(step.state, id, expected)?;
     let mut node = Node::clone(&before);
     if let Some(availability) = availability {
         if availability == Availability::Active {
@@ -247,8 +247,7 @@ pub(in crate::apply) fn delete(
     expected: Option<Revision>,
     force: bool,
 ) -> ApplyCommandResult {
-    let node = step.state.nodes.get(&id).cloned().ok_or_else(|| not_found(id))?;
-    check_etag(ObjectKind::Node, expected, node.modified_revision)?;
+    let node = known(step.state, id, expected)?;
     if !force {
         check_idle(step.state, &node)?;
     }
@@ -277,8 +276,7 @@ pub(in crate::apply) fn abandon(
     id: NodeId,
     expected: Option<Revision>,
 ) -> ApplyCommandResult {
-    let node = step.state.nodes.get(&id).cloned().ok_or_else(|| not_found(id))?;
-    check_etag(ObjectKind::Node, expected, node.modified_revision)?;
+    let node = known(step.state, id, expected)?;
     mirrors::check_removal(step.state, &node)?;
     lost_data::hold_tied_replicas(step, &node);
     delete(step, id, None, true)
@@ -297,14 +295,10 @@ fn forget_instances(step: &mut ApplyContext<'_>, node: NodeId) {
         }
     }
     // An instance of a global service that waits for this node cannot run anywhere else.
-    let waiting: Vec<_> = step.state.pending().filter(|i| waits_for(i.slot, node)).map(|i| i.id).collect();
+    let waiting: Vec<_> = step.state.pending().filter(|i| i.slot == Slot::Node(node)).map(|i| i.id).collect();
     for instance in waiting {
         step.drop_instance(instance);
     }
-}
-
-fn waits_for(slot: skein_common::instance::Slot, node: NodeId) -> bool {
-    slot == skein_common::instance::Slot::Node(node)
 }
 
 /// A node can be deleted when it is Down and has no live instances. Instances of global services do not count, because
@@ -346,8 +340,9 @@ fn check_name_is_free(state: &ClusterState, id: NodeId, name: &str) -> Result<()
         })
 }
 
-fn not_found(id: NodeId) -> Rejection {
-    Rejection::NotFound { kind: ObjectKind::Node, id: id.to_string() }
+fn known(state: &ClusterState, id: NodeId, expected: Option<Revision>) -> Result<Arc<Node>, Rejection> {
+    let node = state.node(id).ok_or_else(|| access::missing(ObjectKind::Node, id))?;
+    check_etag(ObjectKind::Node, expected, node.modified_revision).map(|()| node.clone())
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use super::removals;
 use crate::{
     apply::{
         ApplyCommandResult, ApplyContext,
+        access::missing,
         jobs::scheduled_jobs,
         plan, restart,
         workloads::{generation::SpecOrigin, service, stops},
@@ -57,13 +58,9 @@ fn check_names(state: &ClusterState, command: &StackCommand) -> Result<(), Rejec
             .is_some_and(|one| one.owner.is_none() && one.spec.stack() == command.stack)
     };
     match command.services.iter().find(|name| !exists(name)) {
-        Some(name) => Err(not_found(format!("{name} of stack {}", command.stack))),
+        Some(name) => Err(missing(ObjectKind::Service, format!("{name} of stack {}", command.stack))),
         None => Ok(()),
     }
-}
-
-const fn not_found(id: String) -> Rejection {
-    Rejection::NotFound { kind: ObjectKind::Service, id }
 }
 
 fn stop(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Rejection> {
@@ -102,7 +99,7 @@ fn create(
 fn start(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Rejection> {
     check_names(step.state, command)?;
     if step.state.services_of_stack(&command.stack).next().is_none() {
-        return Err(not_found(format!("of stack {}", command.stack)));
+        return Err(missing(ObjectKind::Service, format!("of stack {}", command.stack)));
     }
     let mut started = Vec::new();
     for (service, spec) in step.state.started_by(command) {

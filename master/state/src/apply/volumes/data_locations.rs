@@ -13,7 +13,7 @@ use skein_common::{
 use super::mirrors;
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, plan, workloads::service::changeable},
-    command::{CommandOutcome, DesiredChange, Precondition, Rejection},
+    command::{CommandOutcome, Precondition, Rejection},
     replay_rules::ReplayRule,
     state::{ClusterState, DataKind, DataRecord, Service, VolumeRecord},
     storage::{
@@ -138,9 +138,7 @@ pub(super) fn move_back(step: &mut ApplyContext<'_>, change: &VolumeMove) -> Res
     let is_job = |id| state.service(id).is_some_and(|one| one.spec.mode.is_job());
     for &(id, slot) in change.replicas.iter().filter(|(id, _)| !is_job(*id)) {
         for one in state.instances_in(id, slot).filter(|one| one.is_live() && one.node.is_none()) {
-            let (instance, desired, reason) =
-                (one.id, DesiredState::Stop, "its volumes move back".to_owned());
-            plan::desire(step, &DesiredChange { instance, desired, lost: false, only_live: false, reason });
+            plan::stop(step, one.id, "its volumes move back".to_owned());
         }
     }
     move_volumes(step, change)

@@ -12,7 +12,7 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, jobs::job, plan},
-    command::{CommandOutcome, DesiredChange, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
+    command::{CommandOutcome, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
     replay_rules::ReplayRule,
     state::{
         Service,
@@ -245,8 +245,7 @@ fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &Stop
         );
     }
     for instance in running {
-        let (desired, reason) = (DesiredState::Stop, why.to_owned());
-        plan::desire(step, &DesiredChange { instance, desired, lost: false, only_live: false, reason });
+        plan::stop(step, instance, why.to_owned());
     }
 }
 
