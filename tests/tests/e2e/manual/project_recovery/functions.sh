@@ -2,7 +2,7 @@
 # The vocabulary of the .steps files. All machines share /mnt.
 
 # A directory that the nodes share would become the home of the project, so a laptop has its own.
-cd ~/checkout 2>/dev/null || cd /mnt/shop || exit
+cd ~/laptop/shop 2>/dev/null || cd /mnt/shop || exit
 trap '[ $? = 0 ] || describe' EXIT
 
 describe() {
