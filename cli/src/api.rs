@@ -116,6 +116,24 @@ macro_rules! wrappers {
     };
 }
 
+/// Like `wrappers!`, for the methods that take a whole request.
+macro_rules! forwarders {
+    ($(
+        $(#[$doc:meta])*
+        fn $name:ident($message:ident $({ $implied:ident })?) $(-> $result:ty)? =
+            $safety:ident $client:ident.$method:ident $(.$part:ident)?;
+    )*) => {
+        impl $crate::api::ApiClient {$(
+            $(#[$doc])*
+            pub async fn $name(&self, request: v1::$message) -> $crate::api::CallResult<$($result)?> {
+                use $crate::masters::RetrySafety;
+                $(let request = v1::$message { $implied: implied!(self, $implied), ..request };)?
+                respond!(self, $safety, $client.$method(request) $(-> $result)? $(, $part)?)
+            }
+        )*}
+    };
+}
+
 macro_rules! implied {
     ($api:expr, consistency) => {
         $api.consistency
@@ -170,6 +188,11 @@ fn request_id() -> String {
 
 fn missing(what: &str) -> Failure {
     failed!("the master's response has no {what}")
+}
+
+forwarders! {
+    fn query_metric_range(QueryMetricsRequest) -> v1::QueryMetricsResponse = Read metrics.query_metrics;
+    fn add_master(AddMasterRequest) -> Vec<v1::Member> = Resumable cluster.add_master.members;
 }
 
 wrappers! {
@@ -467,13 +490,6 @@ impl ApiClient {
         self.query_metric_range(request).await
     }
 
-    pub async fn query_metric_range(
-        &self,
-        request: v1::QueryMetricsRequest,
-    ) -> Result<v1::QueryMetricsResponse> {
-        call!(self, RetrySafety::Read, metrics.query_metrics(request))
-    }
-
     pub async fn balance(
         &self,
         service: &str,
@@ -503,9 +519,5 @@ impl ApiClient {
             }
         }
         Ok(status)
-    }
-
-    pub async fn add_master(&self, request: v1::AddMasterRequest) -> Result<Vec<v1::Member>> {
-        Ok(call!(self, RetrySafety::Resumable, cluster.add_master(request))?.members)
     }
 }

@@ -11,14 +11,15 @@ use crate::{failure::Result, masters::RetrySafety};
 
 const CONDITIONS_WITHIN: Duration = Duration::from_secs(3);
 
+wrappers! {
+    fn node_conditions() -> v1::ListNodeConditionsResponse =
+        Read nodes.list_node_conditions(ListNodeConditionsRequest);
+}
+
 impl ApiClient {
     pub async fn check_join(&self, token: String, name: String) -> Result<v1::CheckJoinResponse> {
         let join = JoinServiceClient::new;
         call!(self, RetrySafety::Read, join.check_join(v1::CheckJoinRequest { token, name }))
-    }
-
-    pub async fn node_conditions(&self) -> Result<v1::ListNodeConditionsResponse> {
-        call!(self, RetrySafety::Read, nodes.list_node_conditions(v1::ListNodeConditionsRequest {}))
     }
 
     /// Adds the conditions if they are available. Only a leader has them.

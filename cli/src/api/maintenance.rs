@@ -5,15 +5,15 @@ use skein_proto::v1;
 use super::{ApiClient, nodes, request_id};
 use crate::{failure::Result, masters::RetrySafety};
 
+forwarders! {
+    fn reboot_nodes(RebootNodesRequest { request_id }) -> Vec<v1::PlannedReboot> =
+        Write nodes.reboot_nodes.reboots;
+}
+
 impl ApiClient {
     pub async fn leave_traffic(&self, node: &str) -> Result<()> {
         let request = write_request!(LeaveTrafficRequest { node: node.to_owned() });
         call!(self, RetrySafety::Write, nodes.leave_traffic(request)).map(drop)
-    }
-
-    pub async fn reboot_nodes(&self, request: v1::RebootNodesRequest) -> Result<Vec<v1::PlannedReboot>> {
-        let request = v1::RebootNodesRequest { request_id: request_id(), ..request };
-        Ok(call!(self, RetrySafety::Write, nodes.reboot_nodes(request))?.reboots)
     }
 
     pub async fn cancel_reboots(&self, names: Vec<String>) -> Result<Vec<String>> {

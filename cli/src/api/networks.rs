@@ -20,14 +20,12 @@ wrappers! {
         Write networks.delete_network(DeleteNetworkRequest { request_id });
 }
 
-impl ApiClient {
-    pub async fn explain_connection(
-        &self,
-        request: v1::ExplainConnectionRequest,
-    ) -> Result<v1::ExplainConnectionResponse> {
-        call!(self, RetrySafety::Read, networks.explain_connection(request))
-    }
+forwarders! {
+    fn explain_connection(ExplainConnectionRequest) -> v1::ExplainConnectionResponse =
+        Read networks.explain_connection;
+}
 
+impl ApiClient {
     pub async fn network_mode(&self) -> Result<NetworkMode> {
         let config = self.cluster_config().await?.effective.and_then(|config| config.networking);
         config.and_then(|config| config.mode().into()).ok_or_else(|| missing("network mode"))

@@ -2,15 +2,14 @@
 
 use skein_proto::v1::{self, stream_logs_request::Source};
 
-use super::{ApiClient, instances, request_id, services};
+use super::{ApiClient, instances, services};
 use crate::{failure::Result, masters::RetrySafety};
 
-impl ApiClient {
-    pub async fn run_one_off(&self, request: v1::RunOneOffRequest) -> Result<v1::RunOneOffResponse> {
-        let request = v1::RunOneOffRequest { request_id: request_id(), ..request };
-        call!(self, RetrySafety::Write, services.run_one_off(request))
-    }
+forwarders! {
+    fn run_one_off(RunOneOffRequest { request_id }) -> v1::RunOneOffResponse = Write services.run_one_off;
+}
 
+impl ApiClient {
     /// Returns the last lines of a service's log.
     pub async fn log_tail(&self, service: &str, lines: u32) -> Result<Vec<String>> {
         let source = Some(Source::Service(service.to_owned()));

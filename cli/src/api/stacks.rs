@@ -7,12 +7,24 @@ use skein_proto::{convert::duration_to_wire, v1};
 use super::{ApiClient, missing, request_id, stacks};
 use crate::{failure::Result, masters::RetrySafety};
 
-impl ApiClient {
-    pub async fn deploy_stack(&self, request: v1::DeployStackRequest) -> Result<v1::DeployStackResponse> {
-        let request = v1::DeployStackRequest { request_id: request_id(), ..request };
-        call!(self, RetrySafety::Write, stacks.deploy_stack(request))
-    }
+wrappers! {
+    fn deployments(stack: &str) -> v1::ListDeploymentsResponse =
+        Read stacks.list_deployments(ListDeploymentsRequest { consistency });
+}
 
+forwarders! {
+    fn deploy_stack(DeployStackRequest { request_id }) -> v1::DeployStackResponse = Write stacks.deploy_stack;
+    fn roll_back_stack(RollBackStackRequest { request_id }) -> v1::Deployment =
+        Write stacks.roll_back_stack.deployment;
+    fn stop_stack(StopStackRequest { request_id }) -> Vec<v1::Service> = Write stacks.stop_stack.services;
+    fn start_stack(StartStackRequest { request_id }) -> Vec<v1::Service> = Write stacks.start_stack.services;
+    fn restart_stack(RestartStackRequest { request_id }) -> Vec<v1::Service> =
+        Write stacks.restart_stack.services;
+    fn remove_stack(RemoveStackRequest { request_id }) -> Vec<v1::Service> =
+        Write stacks.remove_stack.services;
+}
+
+impl ApiClient {
     pub async fn explain_availability(
         &self,
         stack: &str,
@@ -23,36 +35,11 @@ impl ApiClient {
         call!(self, RetrySafety::Read, stacks.explain_availability(request))
     }
 
-    pub async fn roll_back_stack(&self, request: v1::RollBackStackRequest) -> Result<v1::Deployment> {
-        let request = v1::RollBackStackRequest { request_id: request_id(), ..request };
-        call!(self, RetrySafety::Write, stacks.roll_back_stack(request), deployment)
-    }
-
     pub async fn create_containers(&self, stack: &str, service: &str) -> Result<()> {
         let (stack, services) = (stack.to_owned(), vec![service.to_owned()]);
         let request =
             v1::CreateContainersRequest { stack, services, request_id: request_id(), validate_only: false };
         call!(self, RetrySafety::Write, stacks.create_containers(request)).map(drop)
-    }
-
-    pub async fn stop_stack(&self, request: v1::StopStackRequest) -> Result<Vec<v1::Service>> {
-        let request = v1::StopStackRequest { request_id: request_id(), ..request };
-        call!(self, RetrySafety::Write, stacks.stop_stack(request)).map(|response| response.services)
-    }
-
-    pub async fn start_stack(&self, request: v1::StartStackRequest) -> Result<Vec<v1::Service>> {
-        let request = v1::StartStackRequest { request_id: request_id(), ..request };
-        call!(self, RetrySafety::Write, stacks.start_stack(request)).map(|response| response.services)
-    }
-
-    pub async fn restart_stack(&self, request: v1::RestartStackRequest) -> Result<Vec<v1::Service>> {
-        let request = v1::RestartStackRequest { request_id: request_id(), ..request };
-        call!(self, RetrySafety::Write, stacks.restart_stack(request)).map(|response| response.services)
-    }
-
-    pub async fn remove_stack(&self, request: v1::RemoveStackRequest) -> Result<Vec<v1::Service>> {
-        let request = v1::RemoveStackRequest { request_id: request_id(), ..request };
-        call!(self, RetrySafety::Write, stacks.remove_stack(request)).map(|response| response.services)
     }
 
     pub async fn stack_removal(&self, stack: &str, wait: Duration) -> Result<Option<v1::StackRemoval>> {
@@ -90,10 +77,5 @@ impl ApiClient {
         };
         let response = call!(self, RetrySafety::Read, stacks.get_deployment(request))?;
         Ok((response.deployment.ok_or_else(|| missing("deployment"))?, response.added_services))
-    }
-
-    pub async fn deployments(&self, stack: &str) -> Result<v1::ListDeploymentsResponse> {
-        let request = v1::ListDeploymentsRequest { stack: stack.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, stacks.list_deployments(request))
     }
 }

@@ -11,6 +11,31 @@ use crate::{
     masters::RetrySafety,
 };
 
+wrappers! {
+    /// Backs up a replica, or all replicas of a service.
+    fn back_up_volumes(target: &str, fresh_start: bool) -> Streaming<v1::CreateVolumeBackupResponse> =
+        WhenNotDone volumes.create_volume_backup(CreateVolumeBackupRequest);
+    fn volume_tasks() -> Vec<v1::VolumeTaskStatus> =
+        Read volumes.list_volume_tasks(ListVolumeTasksRequest).tasks;
+    fn verify_volume_backups() -> Streaming<v1::VerifyVolumeBackupsResponse> =
+        WhenNotDone volumes.verify_volume_backups(VerifyVolumeBackupsRequest);
+    /// Lets a replica run again after a failed restore.
+    fn release_volumes(replica: &str) = Resumable volumes.release_volumes(ReleaseVolumesRequest);
+}
+
+forwarders! {
+    fn remove_volume(RemoveVolumeRequest) = WhenNotDone volumes.remove_volume;
+    /// Returns the name of the new primary.
+    fn promote_volume(PromoteVolumeRequest) -> String = WhenNotDone volumes.promote_volume.node;
+    fn copy_volume(CopyVolumeRequest) -> Streaming<v1::CopyVolumeResponse> = WhenNotDone volumes.copy_volume;
+    fn restore_points(ListVolumeBackupsRequest) -> v1::ListVolumeBackupsResponse =
+        WhenNotDone volumes.list_volume_backups;
+    fn forget_volume_backups(ForgetVolumeBackupsRequest) -> Streaming<v1::ForgetVolumeBackupsResponse> =
+        WhenNotDone volumes.forget_volume_backups;
+    fn restore_volumes(RestoreVolumeBackupRequest) -> Streaming<v1::RestoreVolumeBackupResponse> =
+        WhenNotDone volumes.restore_volume_backup;
+}
+
 impl ApiClient {
     /// Returns the volumes on all nodes, and the nodes that did not respond.
     pub async fn volumes(&self) -> Result<v1::ListVolumesResponse> {
@@ -51,32 +76,6 @@ impl ApiClient {
         }
     }
 
-    pub async fn remove_volume(&self, request: v1::RemoveVolumeRequest) -> Result<()> {
-        call!(self, RetrySafety::WhenNotDone, volumes.remove_volume(request)).map(drop)
-    }
-
-    /// Returns the name of the new primary.
-    pub async fn promote_volume(&self, request: v1::PromoteVolumeRequest) -> Result<String> {
-        call!(self, RetrySafety::WhenNotDone, volumes.promote_volume(request)).map(|response| response.node)
-    }
-
-    pub async fn copy_volume(
-        &self,
-        request: v1::CopyVolumeRequest,
-    ) -> Result<Streaming<v1::CopyVolumeResponse>> {
-        call!(self, RetrySafety::WhenNotDone, volumes.copy_volume(request))
-    }
-
-    /// Backs up a replica, or all replicas of a service.
-    pub async fn back_up_volumes(
-        &self,
-        target: &str,
-        fresh_start: bool,
-    ) -> Result<Streaming<v1::CreateVolumeBackupResponse>> {
-        let request = v1::CreateVolumeBackupRequest { target: target.to_owned(), fresh_start };
-        call!(self, RetrySafety::WhenNotDone, volumes.create_volume_backup(request))
-    }
-
     /// Returns the backups of a replica, of a service, or all if `target` is empty.
     pub async fn volume_backups(
         &self,
@@ -88,47 +87,8 @@ impl ApiClient {
         self.restore_points(request).await
     }
 
-    pub async fn restore_points(
-        &self,
-        request: v1::ListVolumeBackupsRequest,
-    ) -> Result<v1::ListVolumeBackupsResponse> {
-        call!(self, RetrySafety::WhenNotDone, volumes.list_volume_backups(request))
-    }
-
-    pub async fn volume_tasks(&self) -> Result<Vec<v1::VolumeTaskStatus>> {
-        Ok(call!(self, RetrySafety::Read, volumes.list_volume_tasks(v1::ListVolumeTasksRequest {}))?.tasks)
-    }
-
     pub async fn cancel_volume_task(&self, id: &str) -> Result<v1::VolumeTaskStatus> {
         let request = v1::CancelVolumeTaskRequest { id: id.to_owned() };
         Ok(call!(self, RetrySafety::Resumable, volumes.cancel_volume_task(request))?.task.unwrap_or_default())
-    }
-
-    pub async fn verify_volume_backups(&self) -> Result<Streaming<v1::VerifyVolumeBackupsResponse>> {
-        call!(
-            self,
-            RetrySafety::WhenNotDone,
-            volumes.verify_volume_backups(v1::VerifyVolumeBackupsRequest {})
-        )
-    }
-
-    pub async fn forget_volume_backups(
-        &self,
-        request: v1::ForgetVolumeBackupsRequest,
-    ) -> Result<Streaming<v1::ForgetVolumeBackupsResponse>> {
-        call!(self, RetrySafety::WhenNotDone, volumes.forget_volume_backups(request))
-    }
-
-    pub async fn restore_volumes(
-        &self,
-        request: v1::RestoreVolumeBackupRequest,
-    ) -> Result<Streaming<v1::RestoreVolumeBackupResponse>> {
-        call!(self, RetrySafety::WhenNotDone, volumes.restore_volume_backup(request))
-    }
-
-    /// Lets a replica run again after a failed restore.
-    pub async fn release_volumes(&self, replica: &str) -> Result<()> {
-        let request = v1::ReleaseVolumesRequest { replica: replica.to_owned() };
-        call!(self, RetrySafety::Resumable, volumes.release_volumes(request)).map(drop)
     }
 }
