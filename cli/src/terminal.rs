@@ -111,6 +111,10 @@ impl Terminal {
         let _ = io::stderr().write_all(text.as_bytes());
     }
 
+    pub fn can_prompt(&self) -> bool {
+        io::stdin().is_terminal() && self.err_is_terminal
+    }
+
     /// Asks a question, and reads the answer from standard input. The default is no.
     pub async fn confirm(&self, question: &str) -> bool {
         self.print_stderr_raw(&format!("{question} [y/N] "));

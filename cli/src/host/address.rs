@@ -4,7 +4,7 @@
 //! network.
 
 use std::{
-    io::{self, IsTerminal as _},
+    io,
     net::{IpAddr, Ipv4Addr, ToSocketAddrs as _, UdpSocket},
 };
 
@@ -67,7 +67,7 @@ pub fn choose(terminal: &Terminal) -> Result<String> {
         [] => "this machine has no IPv4 address; a single-machine cluster can use 127.0.0.1".to_owned(),
         _ => format!("this machine has several addresses; prefer one on a private network:{list}"),
     };
-    while !found.is_empty() && io::stdin().is_terminal() && terminal.err_is_terminal {
+    while !found.is_empty() && terminal.can_prompt() {
         terminal.print_stderr_raw(&format!("{problem}\nWhich one should other machines use? "));
         let Some(Ok(typed)) = io::stdin().lines().next() else { break };
         for (number, (_, address)) in (1..).zip(&found) {

@@ -2,10 +2,7 @@
 //!
 //! See `volume_tasks::retirement` in `master/planner` for the steps, which the masters run.
 
-use std::{
-    io::{self, IsTerminal as _},
-    time::Duration,
-};
+use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use skein_output::{node::name, operation::unsuccessful, text::printable};
@@ -81,7 +78,7 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<()> {
     }
     // With an ID, it is not a preview: an earlier command has started it.
     if operation.id.is_empty() {
-        let prompts = !args.yes && io::stdin().is_terminal() && app.terminal.err_is_terminal;
+        let prompts = !args.yes && app.terminal.can_prompt();
         if prompts && !app.terminal.confirm(&format!("Retire {own}?")).await {
             return Err(failed!("nothing was changed"));
         }

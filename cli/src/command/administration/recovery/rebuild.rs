@@ -2,10 +2,7 @@
 //!
 //! Invariant: a replica stays stopped until it has its data, so this command and `up` can run in either order.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, IsTerminal as _},
-};
+use std::collections::BTreeSet;
 
 use skein_output::text::printable;
 use skein_proto::v1::{FinishRecoveryRequest, Liveness, RestoreNodeRequest};
@@ -33,7 +30,7 @@ pub struct RebuildArgs {
 }
 
 pub async fn run(app: &App, args: &RebuildArgs) -> Result<()> {
-    let prompts = !args.yes && !args.rehearsal && io::stdin().is_terminal() && app.terminal.err_is_terminal;
+    let prompts = !args.yes && !args.rehearsal && app.terminal.can_prompt();
     if prompts && !app.terminal.confirm("This cluster takes over the backups. Is the original gone?").await {
         return Err(failed!("nothing was changed\nnext: skein recovery rebuild --rehearsal"));
     }

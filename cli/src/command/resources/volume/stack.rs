@@ -1,9 +1,6 @@
 //! Backs up and restores all data of a stack, for `skein compose` and `skein volume`.
 
-use std::{
-    io::{self, IsTerminal as _},
-    time::SystemTime,
-};
+use std::time::SystemTime;
 
 use clap::builder::NonEmptyStringValueParser;
 use skein_common::service::STACK_LABEL;
@@ -86,7 +83,7 @@ pub async fn restore(app: &App, stack: &str, args: &StackRestoreArgs, dry_run: b
     }
     // With an ID, it is not a preview: an earlier command has started it.
     if operation.id.is_empty() {
-        if !args.yes && io::stdin().is_terminal() && app.terminal.err_is_terminal {
+        if !args.yes && app.terminal.can_prompt() {
             app.terminal.print_stderr_raw(&plan(&operation));
             if !app.terminal.confirm("Discard the later writes?").await {
                 return Err(failed!("nothing was restored"));

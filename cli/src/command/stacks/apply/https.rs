@@ -1,10 +1,6 @@
 //! The steps of a deployment that concern certificates.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, IsTerminal as _},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{config::ConfigRef, service::RouteTls};
 use skein_compose::{Stack, StackService};
@@ -79,7 +75,7 @@ pub async fn agree_to_terms(app: &App, stack: &Stack, has_flag: bool) -> Result<
 }
 
 async fn prompt(app: &App, directory: &str) -> bool {
-    if !io::stdin().is_terminal() || !app.terminal.err_is_terminal {
+    if !app.terminal.can_prompt() {
         return false;
     }
     let authority =

@@ -1,9 +1,6 @@
 //! Reports what the restore of a lost node discards, and what it leaves there.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io::{self, IsTerminal as _},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::Timestamp;
 use skein_output::text;
@@ -50,8 +47,7 @@ pub(super) async fn confirm_loss(
     app.terminal.print_stderr(&format!(
         "This discards the writes between each backup and the loss of {node}:\n{spans}"
     ));
-    let prompts = !args.yes && io::stdin().is_terminal() && app.terminal.err_is_terminal;
-    if prompts && !app.terminal.confirm("Restore?").await {
+    if !args.yes && app.terminal.can_prompt() && !app.terminal.confirm("Restore?").await {
         return Err(failed!("nothing was restored; the replicas keep waiting for {node}"));
     }
     Ok(())
