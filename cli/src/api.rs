@@ -103,7 +103,7 @@ macro_rules! wrappers {
         #[allow(clippy::needless_update, clippy::useless_conversion, reason = "only for some requests")]
         impl $crate::api::ApiClient {$(
             $(#[$doc])*
-            pub async fn $name(&self, $($field: $type),*) -> $crate::api::CallResult<$($result)?> {
+            pub async fn $name(&self, $($field: $type),*) -> $crate::failure::Result<$($result)?> {
                 use $crate::masters::RetrySafety;
                 let request = v1::$message {
                     $($field: $field.into(),)*
@@ -125,7 +125,7 @@ macro_rules! forwarders {
     )*) => {
         impl $crate::api::ApiClient {$(
             $(#[$doc])*
-            pub async fn $name(&self, request: v1::$message) -> $crate::api::CallResult<$($result)?> {
+            pub async fn $name(&self, request: v1::$message) -> $crate::failure::Result<$($result)?> {
                 use $crate::masters::RetrySafety;
                 $(let request = v1::$message { $implied: implied!(self, $implied), ..request };)?
                 respond!(self, $safety, $client.$method(request) $(-> $result)? $(, $part)?)
@@ -162,8 +162,6 @@ macro_rules! respond {
             .ok_or_else(|| $crate::api::missing(stringify!($part)))
     };
 }
-
-type CallResult<T = ()> = Result<T>;
 
 mod backups;
 mod certificates;

@@ -21,7 +21,7 @@ pub const EXIT_NO_PLAN: u8 = 2;
 pub const EXIT_USAGE: u8 = 64;
 pub const EXIT_UNREACHABLE: u8 = 69;
 
-pub type Result<T, E = Failure> = std::result::Result<T, E>;
+pub type Result<T = (), E = Failure> = std::result::Result<T, E>;
 
 /// Formats a [`Failure::Failed`].
 macro_rules! failed {
