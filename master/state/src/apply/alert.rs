@@ -74,7 +74,8 @@ pub(super) fn expire_silence(step: &mut ApplyContext<'_>, id: SilenceId) -> Appl
     if silence.ends_at > now {
         let silence = Arc::make_mut(silence);
         silence.ends_at = now;
-        step.inform(EventReason::SilenceExpired, format!("silence {} expired", silence.matchers.join(", ")));
+        let message = format!("silence {} expired", silence.matchers.join(", "));
+        step.inform(EventReason::SilenceExpired, message);
     }
     Ok(CommandOutcome::Silence(id))
 }
