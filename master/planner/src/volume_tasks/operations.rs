@@ -154,8 +154,8 @@ impl VolumePlanner {
             }
             (StepWork::BackUp(work), _) => self.start_backup_step(operation, work, id),
             (StepWork::Replace(work), _) => self.start_replace_step(&self.caller_of(operation)?, work, id),
-            (StepWork::Stop(services), _) => self.switch_services(step, services, false),
-            (StepWork::Start { services, .. }, _) => self.switch_services(step, services, true),
+            (StepWork::Stop(services), _) => self.switch_services(operation, step, services, false),
+            (StepWork::Start { services, .. }, _) => self.switch_services(operation, step, services, true),
             (StepWork::Copy(work), _) => self.continue_copy(operation, step, work, id),
             (StepWork::Move(work), _) => self.start_move_step(&step.target, work, id),
             (StepWork::Drain(drain), _) => {

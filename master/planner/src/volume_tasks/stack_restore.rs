@@ -25,7 +25,7 @@ use super::{
     stack_backup::stack_replicas,
     stack_points::{choose, is_simultaneous, replica_of},
 };
-use crate::node_loss::other_node;
+use crate::{node_loss::other_node, orchestrator::readiness};
 
 /// How long services may take to start, or to stop after their grace periods.
 const PATIENCE: Duration = Duration::from_mins(5);
@@ -217,6 +217,7 @@ impl VolumePlanner {
     /// A step that stops services, or starts them if `runs`.
     pub(super) fn switch_services(
         &self,
+        operation: &Operation,
         step: &OperationStep,
         names: &[String],
         runs: bool,
@@ -242,6 +243,10 @@ impl VolumePlanner {
             live.peek().is_none() || live.any(|instance| is_awaited(instance.slot))
         };
         let awaits_ready = matches!(step.work, StepWork::Start { awaits_ready: true, .. }) && !is_overdue;
+        // The last step also runs after a failure or a cancellation, and must then not delay a repair.
+        let must_serve = matches!(step.work, StepWork::Start { awaits_ready: false, .. })
+            && operation.canceled.is_none()
+            && !operation.steps.iter().any(OperationStep::is_unsuccessful);
         for one in services {
             let name = &one.spec.name;
             if one.is_stopped() == runs {
@@ -253,7 +258,12 @@ impl VolumePlanner {
             if one.is_stopping() && is_overdue {
                 return Err(format!("{name} did not stop in time: see skein service ps {name}"));
             }
-            if one.is_stopping() || (awaits_ready && is_starting(one)) {
+            let obstacle = readiness::for_deployment(state, one).obstacle;
+            let obstacle = obstacle.filter(|_| must_serve && !one.spec.mode.is_job());
+            if let Some(obstacle) = obstacle.as_ref().filter(|_| is_overdue) {
+                return Err(format!("the data is restored, but {name} is not ready: {}", obstacle.message));
+            }
+            if one.is_stopping() || obstacle.is_some() || (awaits_ready && is_starting(one)) {
                 return Ok(StepStart::Wait);
             }
         }

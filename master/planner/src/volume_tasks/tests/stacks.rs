@@ -214,6 +214,10 @@ fn simulate_restore(seed: u64) -> (OperationState, bool) {
         let is_whole = contents.len() == 1 && !contents.contains(&Content::Partial);
         assert!(is_whole || !runs(&leader), "seed {seed}: a service runs with {data:?}");
     }
+    let is_ready =
+        |id: &ServiceId| leader.0.state.instances_of(*id).any(|one| one.is_live() && one.is_ready());
+    let serves = services.iter().all(is_ready);
+    assert!(serves || operation(&leader).state() != OperationState::Succeeded, "seed {seed}");
     leader.0.settle();
     let (outcome, contents) = (operation(&leader).state(), BTreeSet::from_iter(data.into_values()));
     assert!(outcome != OperationState::Succeeded || contents == [Content::Restored].into(), "seed {seed}");
