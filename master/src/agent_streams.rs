@@ -6,7 +6,6 @@
 //!
 //! See `grpc/instance/logs.rs`, `grpc/instance/exec.rs` and `volumes` for the content of the streams.
 
-mod command;
 pub mod exec;
 pub mod log_reads;
 pub mod log_transfer;

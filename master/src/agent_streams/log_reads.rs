@@ -20,7 +20,7 @@ use super::{
     AgentStreams, OPENED_WITHIN, StreamOpenError,
     logs::{LogStreams, LogTaskError},
 };
-use crate::{sessions::registry::Mailbox, status::CallResult};
+use crate::status::CallResult;
 
 pub type ReadsForAgent = BoxStream<'static, Result<v1::ServeLogsResponse, Status>>;
 
@@ -75,15 +75,8 @@ impl LogReads {
     /// The stream outlives the session: reopening all logs would add load to an agent that is missing heartbeats.
     pub async fn open(&self, node: NodeId, follow: bool) -> Result<NodeLogStream, StreamOpenError> {
         self.calls.sessions.of(node).ok_or(StreamOpenError::NotConnected)?;
-        let ask = |session: &Mailbox, stream_id| {
-            session.ask_logs(v1::StartLogs {
-                stream_id,
-                follow,
-                task: Some(Task::Serve(true)),
-                ..Default::default()
-            })
-        };
-        let AgentCall { is_busy, reads, batches } = self.calls.open(Some(node), ask).await?;
+        let start = v1::StartLogs { follow, task: Some(Task::Serve(true)), ..Default::default() };
+        let AgentCall { is_busy, reads, batches } = self.calls.open_logs(node, &start).await?;
         if is_busy {
             return Err(StreamOpenError::TooMany { what: self.calls.what });
         }

@@ -21,7 +21,7 @@ use super::{
     AgentStreams, OPENED_WITHIN,
     logs::{AgentLogs, LogStreams, LogTaskError},
 };
-use crate::{sessions::registry::Mailbox, status::CallError};
+use crate::status::CallError;
 
 /// The pool makes no other call in this time.
 const TRANSFER_LIMIT: Duration = Duration::from_secs(60);
@@ -95,14 +95,8 @@ impl LogTransfers {
     }
 
     async fn relay(&self, mut export: AgentLogs, to: NodeId) -> Result<(), LogTaskError> {
-        let ask = |session: &Mailbox, stream_id| {
-            session.ask_logs(v1::StartLogs {
-                stream_id,
-                task: Some(Task::ImportArchives(true)),
-                ..Default::default()
-            })
-        };
-        let AgentImport { chunks, mut replies } = self.imports.open(Some(to), ask).await?;
+        let start = v1::StartLogs { task: Some(Task::ImportArchives(true)), ..Default::default() };
+        let AgentImport { chunks, mut replies } = self.imports.open_logs(to, &start).await?;
         while let Some(v1::PushLogsRequest { chunk, .. }) = export.next_of_task().await? {
             let ends_file = chunk.as_ref().is_some_and(|chunk| chunk.data.is_empty());
             chunks
@@ -118,9 +112,7 @@ impl LogTransfers {
         }
         Ok(())
     }
-}
 
-impl LogTransfers {
     /// Saves as many logs of a node as possible within a time limit, latest first, before its machine is deleted.
     pub async fn evacuate(&self, from: NodeId) {
         let state = self.store.snapshot();

@@ -47,26 +47,27 @@ impl AgentLogs {
 /// The output that the leader requests from agents.
 pub type LogStreams = AgentStreams<AgentLogs>;
 
-impl LogStreams {
+impl<S> AgentStreams<S> {
     /// Requests a stream from a node, and waits for it.
-    async fn start(
+    pub(super) async fn open_logs(
         self: &Arc<Self>,
         node: NodeId,
         start: &v1::StartLogs,
-    ) -> Result<AgentLogs, StreamOpenError> {
-        self.open(Some(node), |session: &Mailbox, stream_id| {
-            session.ask_logs(v1::StartLogs { stream_id, ..start.clone() })
-        })
-        .await
+    ) -> Result<S, StreamOpenError> {
+        let ask =
+            |session: &Mailbox, stream_id| session.ask_logs(v1::StartLogs { stream_id, ..start.clone() });
+        self.open(Some(node), ask).await
     }
+}
 
+impl LogStreams {
     /// Starts a search or an export on a node.
     pub async fn start_task(
         self: &Arc<Self>,
         node: NodeId,
         start: &v1::StartLogs,
     ) -> Result<AgentLogs, LogTaskError> {
-        let stream = self.start(node, start).await?;
+        let stream = self.open_logs(node, start).await?;
         if stream.first.error.is_empty() { Ok(stream) } else { Err(LogTaskError::Failed(stream.first.error)) }
     }
 
@@ -84,7 +85,7 @@ impl LogStreams {
             previous,
             ..Default::default()
         };
-        let mut stream = self.start(node, &start).await.ok()?;
+        let mut stream = self.open_logs(node, &start).await.ok()?;
         let mut all = stream.first.lines;
         while let Some(push) = next_message(&mut stream.rest).await.ok()? {
             all.extend(push.lines);

@@ -11,8 +11,7 @@ use skein_proto::{
 };
 use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
-use super::exec::{AgentExec, ExecStreams};
-use crate::sessions::registry::Mailbox;
+use super::exec::{AgentExec, ExecStreams, order};
 
 impl ExecStreams {
     /// Opens a connection, which closes when the stream is dropped. The caller must apply a timeout, and write less
@@ -22,12 +21,9 @@ impl ExecStreams {
     /// Why the agent or the port is unreachable.
     pub async fn connect(self: &Arc<Self>, instance: &Instance, port: u16) -> Result<DuplexStream, String> {
         const LOST: &str = "the connection to its node was lost";
-        let ask = |session: &Mailbox, stream_id| {
-            session.ask_exec(v1::StartExec { stream_id, instance_id: instance.id.to_string() })
-        };
-        let mut agent = self.open(instance.node, ask).await.map_err(|why| format!("its node {why}"))?;
+        let mut agent = self.open_exec(instance).await.map_err(|why| format!("its node {why}"))?;
         let start = v1::ExecStart { connect_to: Some(ConnectTo::Port(port.into())), ..Default::default() };
-        agent.orders.send(Ok(order(exec_request::Message::Start(start)))).await.map_err(|_| LOST)?;
+        agent.orders.send(order(Some(exec_request::Message::Start(start)))).await.map_err(|_| LOST)?;
         let started = agent.said.message().await.ok().flatten().ok_or(LOST)?;
         if !started.error.is_empty() {
             return Err(started.error);
@@ -38,10 +34,6 @@ impl ExecStreams {
     }
 }
 
-const fn order(message: exec_request::Message) -> v1::ServeExecResponse {
-    v1::ServeExecResponse { request: Some(v1::ExecRequest { message: Some(message) }) }
-}
-
 /// Copies bytes in both directions until either side closes.
 async fn relay(AgentExec { mut said, orders }: AgentExec, stream: DuplexStream) {
     let (mut reader, mut writer) = io::split(stream);
@@ -49,7 +41,7 @@ async fn relay(AgentExec { mut said, orders }: AgentExec, stream: DuplexStream) 
         loop {
             let mut piece = Vec::with_capacity(STDIN_PIECE);
             reader.read_buf(&mut piece).await.ok().filter(|length| *length > 0)?;
-            orders.send(Ok(order(exec_request::Message::Stdin(Bytes::from(piece))))).await.ok()?;
+            orders.send(order(Some(exec_request::Message::Stdin(Bytes::from(piece))))).await.ok()?;
         }
     };
     let receive = async {

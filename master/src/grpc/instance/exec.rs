@@ -7,16 +7,9 @@
 //!
 //! See `agent/src/session/exec.rs` for how the command runs, and `skein exec` for terminal handling.
 
-use std::{
-    convert::Infallible,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{convert::Infallible, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
-use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, future::BoxFuture};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use skein_common::{
     Violations,
     instance::{DesiredState, Instance, InstancePhase},
@@ -38,17 +31,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming, transport::Channel};
 
 use crate::{
-    agent_streams::{
-        StreamOpenError,
-        exec::{AgentExec, AgentExecMessage, ExecStreams, QUEUE},
-    },
+    agent_streams::exec::{AgentExec, ExecStreams, QUEUE, order},
     current_call::{self, forwarded_request},
     grpc::request::{
         audit_details,
         forward_to_leader::{Forwarder, ServedBy},
         read,
     },
-    sessions::registry::{Mailbox, SessionRegistry},
+    sessions::registry::SessionRegistry,
     status::{CallError, ExecError},
     term_task_group::TermTaskGroup,
 };
@@ -119,45 +109,26 @@ async fn forward_exec(
     channel: Channel,
     mut requests: Streaming<v1::ExecRequest>,
 ) -> Result<impl Stream<Item = ExecResponseItem>, CallError> {
-    let (orders, stream) = mpsc::channel(QUEUE);
+    let (orders, input) = mpsc::channel(QUEUE);
     let credit = Arc::new(StdinCredit::default());
     let mut client = InstanceServiceClient::new(channel);
-    let sending = {
-        let credit = credit.clone();
-        async move {
-            let orders = ExecInputForwarder { queue: orders, credit: &credit };
-            orders.forward_all(&mut requests).await
-        }
-    };
+    let (used, wrap) = (credit.clone(), |message| v1::ExecRequest { message });
     // Runs only while the responses are being polled.
-    let mut sending = Box::pin(sending);
-    let call = client.exec(forwarded_request(ReceiverStream::new(stream)));
+    let mut sending = Box::pin(async move { forward_input(&mut requests, orders, wrap, &used).await });
+    let call = client.exec(forwarded_request(ReceiverStream::new(input)));
     let call = tokio::select! {
         call = call => call,
         never = &mut sending => match never {},
     };
     let answers = call.map_err(forwarding_error)?.into_inner();
-    let answers = answers.map(move |answer| {
+    let mut answers = answers.map(move |answer| {
         credit.note(answer.as_ref().ok());
         answer.map_err(|status| Status::from(forwarding_error(status)))
     });
-    Ok(WithSender { answers, sending })
-}
-
-/// A response stream that also drives the future that sends the requests.
-struct WithSender<A> {
-    answers: A,
-    sending: Pin<Box<dyn Future<Output = Infallible> + Send>>,
-}
-
-impl<A: Stream + Unpin> Stream for WithSender<A> {
-    type Item = A::Item;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<A::Item>> {
-        let this = &mut *self;
-        let Poll::Pending = this.sending.as_mut().poll(context);
-        Pin::new(&mut this.answers).poll_next(context)
-    }
+    Ok(stream::poll_fn(move |context| {
+        let Poll::Pending = sending.as_mut().poll(context);
+        answers.poll_next_unpin(context)
+    }))
 }
 
 /// Flow control for stdin: the number of bytes that may be in flight. The transport window must never fill up, or the
@@ -189,53 +160,30 @@ impl StdinCredit {
     }
 }
 
-/// Sends the caller's messages to the side that runs the command: the agent, or the leader.
-struct ExecInputForwarder<'a, T> {
+/// Sends the caller's messages to the side that runs the command: the agent, or the leader. Never returns, because a
+/// caller that has finished sending still reads responses.
+async fn forward_input<T>(
+    requests: &mut Streaming<v1::ExecRequest>,
     queue: mpsc::Sender<T>,
-    credit: &'a StdinCredit,
-}
-
-impl<T: From<ForwardedExecRequest>> ExecInputForwarder<'_, T> {
-    /// Forwards everything that the caller sends. Never returns, because a caller that has finished sending still reads
-    /// responses.
-    async fn forward_all(self, requests: &mut Streaming<v1::ExecRequest>) -> Infallible {
-        while let Ok(Some(request)) = requests.message().await {
-            match request.message {
-                Some(exec_request::Message::Stdin(bytes)) => self.stdin(bytes).await,
-                message => self.send(message).await,
+    wrap: fn(Option<exec_request::Message>) -> T,
+    credit: &StdinCredit,
+) -> Infallible {
+    // Send errors are ignored, because the response stream also closes when the receiver is gone.
+    let send = |message| queue.send(wrap(message)).map(drop);
+    while let Ok(Some(request)) = requests.message().await {
+        match request.message {
+            Some(exec_request::Message::Stdin(mut bytes)) => {
+                while !bytes.is_empty() {
+                    let piece = bytes.split_to(bytes.len().min(STDIN_PIECE));
+                    credit.take(piece.len()).await;
+                    send(Some(exec_request::Message::Stdin(piece))).await;
+                }
             }
-        }
-        self.send(Some(exec_request::Message::StdinEnd(v1::StdinEnd {}))).await;
-        std::future::pending().await
-    }
-
-    async fn stdin(&self, mut bytes: Bytes) {
-        while !bytes.is_empty() {
-            let piece = bytes.split_to(bytes.len().min(STDIN_PIECE));
-            self.credit.take(piece.len()).await;
-            self.send(Some(exec_request::Message::Stdin(piece))).await;
+            message => send(message).await,
         }
     }
-
-    /// Send errors are ignored, because the response stream also closes when the receiver is gone.
-    async fn send(&self, message: Option<exec_request::Message>) {
-        let _gone = self.queue.send(ForwardedExecRequest(v1::ExecRequest { message }).into()).await;
-    }
-}
-
-/// One request, for the leader or for an agent.
-struct ForwardedExecRequest(v1::ExecRequest);
-
-impl From<ForwardedExecRequest> for v1::ExecRequest {
-    fn from(ForwardedExecRequest(request): ForwardedExecRequest) -> Self {
-        request
-    }
-}
-
-impl From<ForwardedExecRequest> for AgentExecMessage {
-    fn from(ForwardedExecRequest(request): ForwardedExecRequest) -> Self {
-        Ok(v1::ServeExecResponse { request: Some(request) })
-    }
+    send(Some(exec_request::Message::StdinEnd(v1::StdinEnd {}))).await;
+    std::future::pending().await
 }
 
 /// Converts a forwarding failure into the leader's own error, `NoLeader` if connecting failed, or a lost connection.
@@ -381,19 +329,18 @@ async fn start_command(
     let node = instance.node.map(|node| state.node_name(node)).unwrap_or_default();
     let (program, connect_to) = (start.command.first(), start.connect_to.as_ref());
     tracing::info!(instance = name, node, program, ?connect_to, tty = start.tty, "exec requested");
-    let mut agent = open(agents, &instance, &name, &node).await?;
-    let message = Some(exec_request::Message::Start(start));
+    let unreachable = |why| ExecError::Unreachable { name: name.clone(), node: node.clone(), why };
+    let mut agent = tokio::select! {
+        opened = agents.open_exec(&instance) => opened.map_err(|why| unreachable(why.to_string()))?,
+        () = agents.tasks.stopped() => return Err(CallError::Stopping),
+    };
     let lost = || CallError::from(ExecError::Lost { peer: node.clone() });
-    send(&agent.orders, v1::ExecRequest { message }).await.map_err(|_| lost())?;
+    agent.orders.send(order(Some(exec_request::Message::Start(start)))).await.map_err(|_| lost())?;
     let begun = tokio::select! {
         begun = timeout(STARTED_WITHIN, agent.said.message()) => begun,
         () = agents.tasks.stopped() => return Err(CallError::Stopping),
     };
-    let late = || {
-        let why = "did not start the command in time".to_owned();
-        ExecError::Unreachable { name: name.clone(), node: node.clone(), why }
-    };
-    let begun = begun.map_err(|_| late())?;
+    let begun = begun.map_err(|_| unreachable("did not start the command in time".to_owned()))?;
     let begun = begun.ok().flatten().ok_or_else(lost)?;
     if !begun.error.is_empty() {
         return Err(ExecError::Refused(begun.error).into());
@@ -417,64 +364,33 @@ async fn start_command(
     };
     // The queue is empty, so this cannot fail.
     let _ = caller.try_send(Ok(v1::ExecResponse { message: Some(Said::Started(started)) }));
-    let relay = Relay { caller, requests, agent, node };
-    agents.tasks.spawn(relay.run(agents.tasks.clone()));
+    agents.tasks.spawn(relay(caller, requests, agent, node, agents.tasks.clone()));
     Ok(ReceiverStream::new(answers))
 }
 
-/// Requests a stream from the instance's agent, and waits for it to open.
-async fn open(
-    agents: &Arc<ExecStreams>,
-    instance: &Instance,
-    name: &str,
-    node: &str,
-) -> Result<AgentExec, CallError> {
-    let unreachable = |why: StreamOpenError| ExecError::Unreachable {
-        name: name.to_owned(),
-        node: node.to_owned(),
-        why: why.to_string(),
-    };
-    let ask = |session: &Mailbox, stream_id| {
-        session.ask_exec(v1::StartExec { stream_id, instance_id: instance.id.to_string() })
-    };
-    tokio::select! {
-        opened = agents.open(instance.node, ask) => Ok(opened.map_err(unreachable)?),
-        () = agents.tasks.stopped() => Err(CallError::Stopping),
-    }
-}
-
-async fn send(orders: &mpsc::Sender<AgentExecMessage>, request: v1::ExecRequest) -> Result<(), ()> {
-    orders.send(Ok(v1::ServeExecResponse { request: Some(request) })).await.map_err(|_| ())
-}
-
-/// Relays messages between a caller and an agent.
-struct Relay {
+/// Relays messages between a caller and an agent, until the command exits, either of them disconnects, or this master
+/// loses leadership.
+async fn relay(
     caller: mpsc::Sender<ExecResponseItem>,
-    requests: Streaming<v1::ExecRequest>,
-    agent: AgentExec,
+    mut requests: Streaming<v1::ExecRequest>,
+    AgentExec { mut said, orders }: AgentExec,
     node: String,
-}
-
-impl Relay {
-    /// Runs until the command exits, the caller or agent disconnects, or this master loses leadership.
-    async fn run(self, tasks: TermTaskGroup) {
-        let Self { caller, mut requests, agent: AgentExec { mut said, orders }, node } = self;
-        let credit = StdinCredit::default();
-        let orders = ExecInputForwarder { queue: orders, credit: &credit };
-        let last = tokio::select! {
-            last = output(&mut said, &caller, &credit, &node) => last,
-            never = orders.forward_all(&mut requests) => match never {},
-            () = caller.closed() => return,
-            () = tasks.stopped() => {
-                let _ = caller.try_send(Err(CallError::Stopping.into()));
-                return;
-            }
-        };
-        let Err(error) = last else { return };
-        tokio::select! {
-            _ = caller.send(Err(error.into())) => {}
-            () = tasks.stopped() => {}
+    tasks: TermTaskGroup,
+) {
+    let credit = StdinCredit::default();
+    let last = tokio::select! {
+        last = output(&mut said, &caller, &credit, &node) => last,
+        never = forward_input(&mut requests, orders, order, &credit) => match never {},
+        () = caller.closed() => return,
+        () = tasks.stopped() => {
+            let _ = caller.try_send(Err(CallError::Stopping.into()));
+            return;
         }
+    };
+    let Err(error) = last else { return };
+    tokio::select! {
+        _ = caller.send(Err(error.into())) => {}
+        () = tasks.stopped() => {}
     }
 }
 
