@@ -30,9 +30,11 @@ mod stack;
 pub mod usage;
 mod volume;
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
+use futures_util::{StreamExt as _, stream::BoxStream};
 use skein_master_consensus::{shared::ErasedArc, store::Store};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
@@ -41,9 +43,8 @@ use crate::{
     blocking,
     leadership::LeaderHandle,
     security::{Security, credentials::CredentialReader},
+    status::{CallError, CallResult},
 };
-use instance::exec::ExecCalls;
-use instance::logs::LogCalls;
 use request::forward_to_leader::Forwarder;
 use response::watch::WatchSpawner;
 
@@ -51,20 +52,38 @@ type Call<T> = Request<T>;
 type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Like [`blocking::run`], for cancelable work. When the caller disconnects or the deadline passes, the call's future
-/// is dropped, which `work` can detect with [`CallerPresence::is_waiting`].
-async fn run_for_caller<T: Send + 'static>(work: impl FnOnce(&CallerPresence) -> T + Send + 'static) -> T {
-    let caller = CallerPresence(CancellationToken::new());
-    let _gone = caller.0.clone().drop_guard();
-    blocking::run(move || work(&caller)).await
+/// is dropped, which `work` can detect: its argument returns whether the caller is still waiting.
+async fn run_for_caller<T: Send + 'static>(work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static) -> T {
+    let canceled = CancellationToken::new();
+    let _gone = canceled.clone().drop_guard();
+    blocking::run(move || work(&|| !canceled.is_cancelled())).await
 }
 
-/// Indicates whether the caller is still waiting for the response.
-struct CallerPresence(CancellationToken);
+/// Limits the concurrent calls of one kind on this master.
+#[derive(Debug, Clone)]
+struct CallLimit {
+    what: &'static str,
+    limit: usize,
+    permits: Arc<Semaphore>,
+}
 
-impl CallerPresence {
-    fn is_waiting(&self) -> bool {
-        !self.0.is_cancelled()
+impl CallLimit {
+    fn new(what: &'static str, limit: usize) -> Self {
+        Self { what, limit, permits: Arc::new(Semaphore::new(limit)) }
     }
+
+    fn acquire(&self) -> CallResult<OwnedSemaphorePermit> {
+        let permit = self.permits.clone().try_acquire_owned();
+        permit.map_err(|_| CallError::TooMany { what: self.what, limit: self.limit })
+    }
+}
+
+/// Releases the permit when the stream is dropped.
+fn holding<T: 'static>(permit: OwnedSemaphorePermit, stream: BoxStream<'static, T>) -> BoxStream<'static, T> {
+    let hold = move |_: &T| {
+        let _held = &permit;
+    };
+    stream.inspect(hold).boxed()
 }
 
 /// Implements all services of the API. [`ErasedArc`], because the future of every call holds it.
@@ -93,8 +112,8 @@ pub struct ApiParts {
     leader: LeaderHandle,
     watches: WatchSpawner,
     forwarder: Forwarder,
-    logs: LogCalls,
-    exec: ExecCalls,
+    log_calls: CallLimit,
+    exec_calls: CallLimit,
     security: Security,
     credentials: CredentialReader,
     provider_dir: Option<PathBuf>,
@@ -113,22 +132,18 @@ impl ApiParts {
         credentials: CredentialReader,
         provider_dir: Option<PathBuf>,
     ) -> Self {
-        let forwarder = Forwarder::new(store.clone(), leader.clone(), security.clone());
-        let logs = LogCalls::new(store.clone(), forwarder.clone());
-        let exec = ExecCalls::new(store.clone(), forwarder.clone());
-        let backup_senders = backup::BackupStreamLimiter::default();
         Self {
+            forwarder: Forwarder::new(store.clone(), leader.clone(), security.clone()),
+            log_calls: CallLimit::new("log requests", instance::logs::MAX_CALLS),
+            exec_calls: CallLimit::new("commands", instance::exec::MAX_CALLS),
+            backup_senders: backup::BackupStreamLimiter::default(),
             store,
             leader,
             watches,
-            forwarder,
-            logs,
-            exec,
             security,
             credentials,
             provider_dir,
             backups,
-            backup_senders,
         }
     }
 }

@@ -100,13 +100,13 @@ impl InstanceService for Api {
     type StreamLogsStream = LogStream;
 
     async fn stream_logs(&self, request: Call<StreamLogsRequest>) -> RpcResult<Self::StreamLogsStream> {
-        Ok(Response::new(self.logs.stream(request).await?))
+        Ok(Response::new(Box::pin(self.start_logs(request)).await?))
     }
 
     type ExecStream = ExecStream;
 
     async fn exec(&self, request: Call<Streaming<ExecRequest>>) -> RpcResult<Self::ExecStream> {
-        Ok(Response::new(self.exec.exec(request).await?))
+        Ok(Response::new(Box::pin(self.start_exec(request)).await?))
     }
 }
 

@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Response;
 
 use super::{
-    Api, Call, CallerPresence, RpcResult,
+    Api, Call, RpcResult,
     request::{
         read,
         write::{RequestValidator, WriteResult},
@@ -229,7 +229,7 @@ impl Api {
         };
         let (store, now, predicts) = (self.store.clone(), self.store.now(), predicts && write.validate_only);
         let scope = current_call::scope();
-        run_for_caller(move |caller: &CallerPresence| {
+        run_for_caller(move |is_waiting| {
             let (state, deployment) = (&written.state, committed(&written, &deploy.stack)?);
             let ids =
                 deployment.declared().map(|one| one.id).chain(deployment.pruned.iter().map(|(id, _)| *id));
@@ -244,8 +244,7 @@ impl Api {
                     format!("services[{position}]{}", text.strip_prefix("spec").unwrap_or(&text))
                 })
             };
-            let predicted =
-                predicts.then(|| predict_deployment(&before, &deploy, now, &|| caller.is_waiting()));
+            let predicted = predicts.then(|| predict_deployment(&before, &deploy, now, is_waiting));
             let predicted = predicted.transpose()?.unwrap_or_default();
             Ok(DeployStackResponse {
                 deployment: Some(view::deployment(deployment)),

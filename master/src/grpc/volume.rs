@@ -33,7 +33,7 @@ use self::replica::{authorize_replicas, replica, resolve_target};
 use super::{
     Api, Call, RpcResult,
     request::{
-        forward_to_leader::{ServedBy, forwarded_stream_error, on_leader},
+        forward_to_leader::{Connection, ServedBy, forwarded_stream_error, on_leader},
         read,
         write::actor,
     },
@@ -56,7 +56,7 @@ macro_rules! stream_from_leader {
         Ok(Response::new(
             match $api
                 .forwarder
-                .forward_on_new_connection(&$request, |leader, request| async move {
+                .forward(&$request, Connection::Separate, |leader, request| async move {
                     let client = VolumeServiceClient::new(leader);
                     client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).$method(request).await
                 })

@@ -9,12 +9,11 @@
 
 use std::{convert::Infallible, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
-use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use skein_common::{
     Violations,
     instance::{DesiredState, Instance, InstancePhase},
 };
-use skein_master_consensus::store::Store;
 use skein_master_state::{ClusterState, authorization};
 use skein_proto::{
     STDIN_PIECE, STDIN_WINDOW,
@@ -28,18 +27,17 @@ use tokio::{
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Status, Streaming, transport::Channel};
+use tonic::{Status, Streaming, transport::Channel};
 
 use crate::{
     agent_streams::exec::{AgentExec, ExecStreams, QUEUE, order},
     current_call::{self, forwarded_request},
-    grpc::request::{
-        audit_details,
-        forward_to_leader::{Forwarder, ServedBy},
-        read,
+    grpc::{
+        Api, Call, holding,
+        request::{audit_details, forward_to_leader::ServedBy, read},
     },
     sessions::registry::SessionRegistry,
-    status::{CallError, ExecError},
+    status::{CallError, CallResult, ExecError},
     term_task_group::TermTaskGroup,
 };
 
@@ -48,59 +46,36 @@ const SAID_WITHIN: Duration = Duration::from_secs(5);
 /// Timeout for the container engine to start the command; the agent's own limits are shorter.
 const STARTED_WITHIN: Duration = Duration::from_secs(60);
 /// Concurrent calls on one master.
-const MAX_CALLS: usize = 64;
+pub const MAX_CALLS: usize = 64;
 const MAX_ARGUMENTS: usize = 1024;
 const MAX_COMMAND_BYTES: usize = 128 * 1024;
 
 type ExecResponseItem = Result<v1::ExecResponse, Status>;
 pub type ExecStream = Pin<Box<dyn Stream<Item = ExecResponseItem> + Send>>;
 
-/// The Exec call, which any master accepts.
-#[derive(Debug)]
-pub struct ExecCalls {
-    store: Store,
-    forwarder: Forwarder,
-    permits: Arc<Semaphore>,
-}
-
-impl ExecCalls {
-    #[must_use]
-    pub fn new(store: Store, forwarder: Forwarder) -> Self {
-        Self { store, forwarder, permits: Arc::new(Semaphore::new(MAX_CALLS)) }
-    }
-
-    /// Starts one call.
-    pub fn exec(
+impl Api {
+    /// Starts an Exec call, which any master accepts.
+    pub(super) async fn start_exec(
         &self,
-        request: Request<Streaming<v1::ExecRequest>>,
-    ) -> BoxFuture<'_, Result<ExecStream, CallError>> {
-        Box::pin(async move {
-            let permit = self.permits.clone().try_acquire_owned();
-            let permit = permit.map_err(|_| CallError::TooMany { what: "commands", limit: MAX_CALLS })?;
-            let answers: ExecStream = match self.forwarder.connect_unless_leader(&request).await? {
-                ServedBy::There(channel) => {
-                    let forwarded = forward_exec(channel, request.into_inner()).await;
-                    if matches!(forwarded, Ok(_) | Err(CallError::Forwarded(_))) {
-                        self.forwarder.leave_audit_to_leader();
-                    }
-                    Box::pin(forwarded?)
+        request: Call<Streaming<v1::ExecRequest>>,
+    ) -> CallResult<ExecStream> {
+        let permit = self.exec_calls.acquire()?;
+        let answers: ExecStream = match self.forwarder.connect_unless_leader(&request).await? {
+            ServedBy::There(channel) => {
+                let forwarded = forward_exec(channel, request.into_inner()).await;
+                if matches!(forwarded, Ok(_) | Err(CallError::Forwarded(_))) {
+                    self.forwarder.leave_audit_to_leader();
                 }
-                ServedBy::Here(leader) => {
-                    let mut requests = request.into_inner();
-                    let start = read_start_message(&mut requests).await?;
-                    self.store.linearize().await?;
-                    Box::pin(
-                        start_command(&read::snapshot(&self.store), &leader.exec, start, requests).await?,
-                    )
-                }
-            };
-            Ok(answers
-                .inspect(move |_| {
-                    // The permit is released when the stream is dropped.
-                    let _held = &permit;
-                })
-                .boxed())
-        })
+                Box::pin(forwarded?)
+            }
+            ServedBy::Here(leader) => {
+                let mut requests = request.into_inner();
+                let start = read_start_message(&mut requests).await?;
+                self.store.linearize().await?;
+                Box::pin(start_command(&read::snapshot(&self.store), &leader.exec, start, requests).await?)
+            }
+        };
+        Ok(holding(permit, answers))
     }
 }
 

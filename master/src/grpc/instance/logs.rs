@@ -11,9 +11,8 @@ mod selection;
 
 use std::{future::ready, pin::Pin, sync::Arc};
 
-use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use skein_common::Violations;
-use skein_master_consensus::store::Store;
 use skein_os::{line_pattern::LinePattern, log_merge::LogMerge};
 use skein_proto::{
     convert::timestamp_from_wire,
@@ -22,69 +21,47 @@ use skein_proto::{
         stream_logs_request::Source,
     },
 };
-use tokio::sync::{Semaphore, mpsc};
-use tonic::{Request, Status};
+use tokio::sync::mpsc;
+use tonic::Status;
 
 use self::selection::Selection;
 use crate::{
     agent_streams::log_reads::LogReads,
     current_call,
-    grpc::request::{
-        forward_to_leader::{Forwarder, ServedBy, forwarded_stream_error},
-        read,
+    grpc::{
+        Api, Call, holding,
+        request::{
+            forward_to_leader::{Connection, ServedBy, forwarded_stream_error},
+            read,
+        },
     },
-    status::CallError,
+    status::{CallError, CallResult},
     term_task_group::TermTaskGroup,
 };
 
 /// Concurrent calls on one master.
-const MAX_CALLS: usize = 256;
+pub const MAX_CALLS: usize = 256;
 /// One in this many lines that do not match is sent as a position, so that the caller's cursors keep up with rotation.
 const POSITION_EVERY: u32 = 100;
 
 pub type LogStream = Pin<Box<dyn Stream<Item = Result<StreamLogsResponse, Status>> + Send>>;
 
-/// The StreamLogs call, which any master accepts.
-#[derive(Debug)]
-pub struct LogCalls {
-    store: Store,
-    forwarder: Forwarder,
-    permits: Arc<Semaphore>,
-}
-
-impl LogCalls {
-    #[must_use]
-    pub fn new(store: Store, forwarder: Forwarder) -> Self {
-        Self { store, forwarder, permits: Arc::new(Semaphore::new(MAX_CALLS)) }
-    }
-
-    /// Starts one call.
-    pub fn stream(
-        &self,
-        request: Request<v1::StreamLogsRequest>,
-    ) -> BoxFuture<'_, Result<LogStream, CallError>> {
-        Box::pin(async move {
-            let permit = self.permits.clone().try_acquire_owned();
-            let permit = permit.map_err(|_| CallError::TooMany { what: "log requests", limit: MAX_CALLS })?;
-            let answer = self.forwarder.forward_on_new_connection(&request, |leader, request| async move {
-                InstanceServiceClient::new(leader).stream_logs(request).await
-            });
-            let lines: LogStream = match answer.await? {
-                ServedBy::There(answer) => {
-                    Box::pin(answer.into_inner().map(|line| line.map_err(forwarded_stream_error)))
-                }
-                ServedBy::Here(leader) => {
-                    self.store.linearize().await?;
-                    start(&leader.log_reads, request.into_inner())?
-                }
-            };
-            Ok(lines
-                .inspect(move |_| {
-                    // The permit is released when the stream is dropped.
-                    let _held = &permit;
-                })
-                .boxed())
-        })
+impl Api {
+    /// Starts a StreamLogs call, which any master accepts.
+    pub(super) async fn start_logs(&self, request: Call<v1::StreamLogsRequest>) -> CallResult<LogStream> {
+        let permit = self.log_calls.acquire()?;
+        let call =
+            |leader, request| async move { InstanceServiceClient::new(leader).stream_logs(request).await };
+        let lines = match self.forwarder.forward(&request, Connection::Separate, call).await? {
+            ServedBy::There(answer) => {
+                answer.into_inner().map(|line| line.map_err(forwarded_stream_error)).boxed()
+            }
+            ServedBy::Here(leader) => {
+                self.store.linearize().await?;
+                start(&leader.log_reads, request.into_inner())?
+            }
+        };
+        Ok(holding(permit, lines))
     }
 }
 

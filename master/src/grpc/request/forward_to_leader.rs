@@ -41,14 +41,14 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 /// returns the leader's response from the handler.
 macro_rules! on_leader {
     ($api:ident, $client:ident::$method:ident($request:expr)) => {{
-        use $crate::grpc::request::forward_to_leader::ServedBy;
+        use $crate::grpc::request::forward_to_leader::{Connection, ServedBy};
         let call = |channel, request| async move {
             $client::new(channel)
                 .max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES)
                 .$method(request)
                 .await
         };
-        match $api.forwarder.forward_unless_leader($request, call).await? {
+        match $api.forwarder.forward($request, Connection::Shared, call).await? {
             ServedBy::Here(leader) => leader,
             ServedBy::There(response) => return Ok(response),
         }
@@ -62,6 +62,13 @@ pub enum ServedBy<T> {
     Here(ErasedArc<LeaderServices>),
     /// The leader is another master: its response, or a connection to it.
     There(T),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Connection {
+    Shared,
+    /// A caller that does not read its stream fills the window of its connection, and would delay every other call on it.
+    Separate,
 }
 
 /// The leader's ID and address, when it is another master.
@@ -97,36 +104,10 @@ impl Forwarder {
 
     /// Forwards the call to the leader, unless this master is the leader. `call` is retried when the leader is lost, so
     /// it must be idempotent.
-    pub async fn forward_unless_leader<T, R, F>(
+    pub async fn forward<T, R, F>(
         &self,
         request: &Request<T>,
-        call: impl Fn(Channel, Request<T>) -> F,
-    ) -> CallResult<ServedBy<Response<R>>>
-    where
-        T: Clone,
-        F: Future<Output = Result<Response<R>, Status>>,
-    {
-        self.forward_with_retries(request, |address| self.channel(address), call).await
-    }
-
-    /// Like [`Forwarder::forward_unless_leader`], but over a separate connection. A caller that does not read its stream fills the window of
-    /// its connection, and would delay every other call on it.
-    pub async fn forward_on_new_connection<T, R, F>(
-        &self,
-        request: &Request<T>,
-        call: impl Fn(Channel, Request<T>) -> F,
-    ) -> CallResult<ServedBy<Response<R>>>
-    where
-        T: Clone,
-        F: Future<Output = Result<Response<R>, Status>>,
-    {
-        self.forward_with_retries(request, |address| self.dial(&address), call).await
-    }
-
-    async fn forward_with_retries<T, R, F>(
-        &self,
-        request: &Request<T>,
-        connect: impl Fn(String) -> CallResult<Channel>,
+        connection: Connection,
         call: impl Fn(Channel, Request<T>) -> F,
     ) -> CallResult<ServedBy<Response<R>>>
     where
@@ -140,7 +121,10 @@ impl Forwarder {
                 ServedBy::Here(services) => return Ok(ServedBy::Here(services)),
                 ServedBy::There(leader) => leader,
             };
-            let channel = connect(leader.address)?;
+            let channel = match connection {
+                Connection::Shared => self.channel(leader.address)?,
+                Connection::Separate => self.dial(&leader.address)?,
+            };
             let answer = tokio::select! {
                 answer = call(channel, forwarded_request(request.get_ref().clone())) => answer,
                 () = self.store.lost(leader.id) => Err(Status::unavailable("the leader was lost")),

@@ -27,6 +27,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub use self::message::WatchMessage;
 use crate::{
     current_call,
+    grpc::CallLimit,
     outbox::{NotQueued, Outbox, OutboxStream, outbox},
     status::CallError,
 };
@@ -62,8 +63,7 @@ pub trait Topic: Send + Sync + 'static {
 #[derive(Debug, Clone)]
 pub struct WatchSpawner {
     store: Store,
-    permits: Arc<Semaphore>,
-    limit: usize,
+    limit: CallLimit,
     send_timeout: Duration,
     tracker: TaskTracker,
     stop: CancellationToken,
@@ -93,13 +93,12 @@ impl WatchSpawner {
         tracker: TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        Self { store, permits: Arc::new(Semaphore::new(limit)), limit, send_timeout, tracker, stop }
+        Self { store, limit: CallLimit::new("watches", limit), send_timeout, tracker, stop }
     }
 
     /// Starts with a snapshot if `after` is 0, otherwise right after that revision.
     pub async fn start<T: Topic>(&self, after: u64, topic: T) -> Result<OutboxStream<T::Message>, CallError> {
-        let permit = self.permits.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| CallError::TooMany { what: "watches", limit: self.limit })?;
+        let permit = self.limit.acquire()?;
         let after = Revision(after);
         let (state, feed) = if after == Revision(0) {
             self.store.linearize().await?;

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use skein_common::{ServiceId, Timestamp, Violations, access::ReadScope, service::ServiceSpec};
+use skein_common::{ServiceId, Violations, access::ReadScope, service::ServiceSpec};
 use skein_master_consensus::raft::fnv1a;
 use skein_master_planner::orchestrator::dry_run::changes::{self, SlotChange, SlotChangeKind};
 use skein_master_state::{
@@ -17,7 +17,7 @@ use skein_proto::v1;
 
 use crate::{
     current_call,
-    grpc::{Api, CallerPresence, request::read, response::view, run_for_caller},
+    grpc::{Api, request::read, response::view, run_for_caller},
     status::CallResult,
 };
 
@@ -36,7 +36,10 @@ impl Api {
         let plan_etag = checked_etag(&state, &specs, &remove, &request.plan_etag)?;
         let known = specs.iter().filter_map(|spec| state.service_by_name(&spec.name));
         let etags = known.map(|s| (s.spec.name.clone(), view::etag(s.modified_revision))).collect();
-        let fates = predict_changes(Arc::clone(&state), specs.clone(), remove, self.store.now()).await?;
+        let (before, wanted, now) = (state.clone(), specs.clone(), self.store.now());
+        let fates =
+            run_for_caller(move |waits| changes::predict_changes(&before, &wanted, &remove, now, waits))
+                .await?;
         let instances = instances(&state, &current_call::scope(), &specs, &fates);
         Ok(v1::PlanServicesResponse { instances, plan_etag, etags })
     }
@@ -92,19 +95,6 @@ fn plan_etag(state: &ClusterState, specs: &[Arc<ServiceSpec>], remove: &[Service
     });
     let matters: Vec<_> = matters.collect();
     format!("{:016x}", skein_msgpack::to_vec(&matters).map_or(0, |bytes| fnv1a(&bytes)))
-}
-
-/// Runs the prediction on a blocking thread, because it may take a while.
-async fn predict_changes(
-    state: Arc<ClusterState>,
-    specs: Vec<Arc<ServiceSpec>>,
-    remove: Vec<ServiceId>,
-    now: Timestamp,
-) -> CallResult<Vec<SlotChange>> {
-    let foresee = move |caller: &CallerPresence| {
-        changes::predict_changes(&state, &specs, &remove, now, &|| caller.is_waiting())
-    };
-    Ok(run_for_caller(foresee).await?)
 }
 
 /// The changes that `specs` cause. Outside the scope, it shows only that an instance would be preempted.
