@@ -1,6 +1,6 @@
 //! Runs the leader-only tasks, and gives the rest of the process access to them.
 //!
-//! Invariant: leader-only tasks exist only inside a [`LeaderPeriod`], and ending it waits for them to finish.
+//! Invariant: leader-only tasks exist only during a period of leadership, and ending it waits for them to finish.
 //! No task starts, and no agent or caller is admitted, until the state has every command of earlier periods that will
 //! ever be committed. Leadership is not a lock; only the log is authoritative.
 //!
@@ -15,6 +15,7 @@ mod time_reset;
 
 use std::{collections::BTreeSet, error::Error, path::PathBuf, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use skein_common::ClusterId;
 use skein_common::NodeId;
 use skein_master_consensus::{
@@ -189,47 +190,24 @@ struct LeadershipRole {
     /// The epoch of the current period, or of this process's previous one.
     epoch: LeaderEpoch,
     /// `None` on a follower.
-    period: Option<LeaderPeriod>,
-}
-
-#[derive(Debug)]
-struct LeaderPeriod {
-    services: watch::Sender<Option<ErasedArc<LeaderServices>>>,
-    tasks: TermTaskGroup,
+    tasks: Option<TermTaskGroup>,
 }
 
 impl LeadershipRole {
     /// Switches to the role for `term` (`None`: not the leader). First waits for the previous tasks to finish.
     async fn follow(&mut self, config: &LeaderConfig, term: Option<u64>) {
-        if let Some(period) = self.period.take_if(|_| Some(self.epoch.term) != term) {
+        if let Some(tasks) = self.tasks.take_if(|_| Some(self.epoch.term) != term) {
             tracing::info!(term = self.epoch.term, "this master is no longer the leader");
-            period.stop().await;
+            config.services.send_replace(None);
+            tasks.end().await;
+            // This period's startup task may have published the services again in the meantime.
+            config.services.send_replace(None);
         }
-        if let (None, Some(term)) = (&self.period, term) {
+        if let (None, Some(term)) = (&self.tasks, term) {
             self.epoch = self.epoch.next(term);
-            self.period = Some(LeaderPeriod::start(config.clone(), self.epoch));
+            let tasks = self.tasks.insert(TermTaskGroup::default());
+            tasks.spawn_until_end(start_leader(config.clone(), self.epoch, tasks.clone()).boxed());
         }
-    }
-}
-
-impl LeaderPeriod {
-    fn start(config: LeaderConfig, epoch: LeaderEpoch) -> Self {
-        let tasks = TermTaskGroup::default();
-        let (services, running) = (config.services.clone(), tasks.clone());
-        tasks.spawn(async move {
-            tokio::select! {
-                () = start_leader(config, epoch, running.clone()) => {}
-                () = running.stopped() => {}
-            }
-        });
-        Self { services, tasks }
-    }
-
-    async fn stop(self) {
-        self.services.send_replace(None);
-        self.tasks.end().await;
-        // This period's startup task may have published the services again in the meantime.
-        self.services.send_replace(None);
     }
 }
 
@@ -334,8 +312,8 @@ fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>
     tasks.spawn_vital("recorder", |stop| recorder::run(metrics.clone(), stop));
     let stored = config.stored_metrics.clone();
     tasks.spawn_until_end(stored.follow(store.clone(), measurements.history.clone(), sessions.epoch));
-    tasks.spawn_vital("upgrade", |stop| upgrade::run(store.clone(), stop));
-    tasks.spawn_vital("comparison", |stop| state_comparison::run(store.clone(), stop));
+    tasks.spawn_vital_until_end("upgrade", upgrade::run(store.clone()));
+    tasks.spawn_vital_until_end("comparison", state_comparison::run(store.clone()));
     // Users restore volumes during a recovery.
     tasks.spawn_vital("volume tasks", |stop| services.volumes.clone().run(stop));
     if store.snapshot().recovery().is_none() {
@@ -362,16 +340,15 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &ErasedArc<Leader
     let (store, period, tasks) = (&config.store, config.autoscale_period, &sessions.tasks);
     let controllers = config.settings().deciding_controllers(&store.snapshot(), driver::time(services));
     driver::start(controllers, services, &config.providers());
-    tasks.spawn_vital("sources", |stop| {
-        sources::run(store.clone(), autoscaler.clone(), services.exec.clone(), period, stop)
-    });
+    let polling = sources::run(store.clone(), autoscaler.clone(), services.exec.clone(), period);
+    tasks.spawn_vital_until_end("sources", polling);
     let certificates = CertificateLoop {
         store: store.clone(),
         security: config.security.clone(),
         served: measurements.certificates.clone(),
         providers: config.providers(),
     };
-    tasks.spawn_vital("certificates", |stop| certificates.run(stop));
+    tasks.spawn_vital_until_end("certificates", certificates.run());
     tasks.spawn_vital("images", |stop| services.images.clone().maintain(stop));
 }
 
@@ -415,45 +392,39 @@ async fn form_cluster(store: &Store, routed: bool) -> ClusterId {
 ///
 /// `is_listed`: the cluster address was also given to the other masters, and is not just the address on which this one
 /// listens.
-pub async fn announce(store: Store, me: MemberNode, is_listed: bool, stop: CancellationToken) {
-    let told = async {
-        let mut pause = RETRY_AFTER;
-        loop {
-            let members = store.status().members;
-            // A master that waits to be added announces nothing, because that would add it.
-            if let Some(known) = members.iter().find(|member| member.name == me.name) {
-                let has_moved = is_listed && known.cluster_address != me.cluster_address;
-                // Announce the API address first and separately, because the leader may reject the cluster address.
-                // That is impossible while the leader cannot reach this master.
-                let is_cut_off = has_moved && store.leadership().borrow().leader_id.is_none();
-                let cluster_address = if known.api_address != me.api_address && !is_cut_off {
-                    known.cluster_address.clone()
-                } else if has_moved {
-                    me.cluster_address.clone()
-                } else {
-                    return;
-                };
-                match store.add_master(MemberNode { cluster_address, ..me.clone() }).await {
-                    Ok(()) => {}
-                    // This may be permanent: the list of initial masters may be older than the membership.
-                    Err(error @ MembershipError::Refused(_)) => {
-                        tracing::debug!(
-                            error = &error as &dyn Error,
-                            "cannot announce this master's addresses"
-                        );
-                        pause = (pause * 2).min(ANNOUNCE_EVERY);
-                    }
-                    // Another change is in progress, or there is no leader.
-                    Err(error) => {
-                        let error = &error as &dyn Error;
-                        tracing::debug!(error, "failed to announce this master's addresses; retrying");
-                    }
+pub async fn announce(store: Store, me: MemberNode, is_listed: bool) {
+    let mut pause = RETRY_AFTER;
+    loop {
+        let members = store.status().members;
+        // A master that waits to be added announces nothing, because that would add it.
+        if let Some(known) = members.iter().find(|member| member.name == me.name) {
+            let has_moved = is_listed && known.cluster_address != me.cluster_address;
+            // Announce the API address first and separately, because the leader may reject the cluster address.
+            // That is impossible while the leader cannot reach this master.
+            let is_cut_off = has_moved && store.leadership().borrow().leader_id.is_none();
+            let cluster_address = if known.api_address != me.api_address && !is_cut_off {
+                known.cluster_address.clone()
+            } else if has_moved {
+                me.cluster_address.clone()
+            } else {
+                return;
+            };
+            match store.add_master(MemberNode { cluster_address, ..me.clone() }).await {
+                Ok(()) => {}
+                // This may be permanent: the list of initial masters may be older than the membership.
+                Err(error @ MembershipError::Refused(_)) => {
+                    tracing::debug!(error = &error as &dyn Error, "cannot announce this master's addresses");
+                    pause = (pause * 2).min(ANNOUNCE_EVERY);
+                }
+                // Another change is in progress, or there is no leader.
+                Err(error) => {
+                    let error = &error as &dyn Error;
+                    tracing::debug!(error, "failed to announce this master's addresses; retrying");
                 }
             }
-            sleep(pause).await;
         }
-    };
-    stop.run_until_cancelled(told).await;
+        sleep(pause).await;
+    }
 }
 
 #[derive(Debug)]

@@ -34,7 +34,7 @@ use skein_os::{
     settings::EXIT_USAGE,
 };
 use skein_security::cluster_key::ClusterKeyError;
-use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
+use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use self::ports::serve_raft;
@@ -313,49 +313,45 @@ impl BoundMaster {
         security.enforce_tls_requirement(store.snapshot().access());
         let [stop_roles, stop_servers, stop_cluster] = [(); 3].map(|()| CancellationToken::new());
         let tracker = TaskTracker::new();
-        let credentials =
-            CredentialReader::new(store.clone(), security.clone(), self.config.credentials_dir.clone());
-        let notifier =
-            Notifier { programs: self.config.alert_programs.clone(), credentials: credentials.clone() };
-        let backups = BackupManager::new(store.clone(), security.clone(), self.config.backup.clone());
-        let metrics = self.stored_metrics(&store, &security, &tracker, &stop_servers);
-        let config = self.leader_config(&store, &notifier, &security, &backups, &metrics);
-        let leader = config.handle();
-        tracker.spawn(leaderless::run(store.clone(), notifier, stop_servers.clone()).boxed());
+        let config = self.leader_config(&store, &security);
+        let (leader, is_joining) = (config.handle(), !others.is_empty());
+        self.spawn_upkeep(&config, others, &tracker, &stop_servers);
+        let LeaderConfig { backups, notifier, stored_metrics: metrics, provider_dir, .. } = config.clone();
         tracker.spawn(backups::run_local(store.clone(), backups.clone(), stop_roles.clone()).boxed());
         let roles = tokio::spawn(config.supervise(stop_roles.clone()).boxed());
-        let is_joining = !others.is_empty();
-        self.spawn_membership(&store, &security, others, &tracker, &stop_servers);
-        self.spawn_upkeep(&store, &security, &leader, &tracker, &stop_servers);
-        let watches = self.watch_spawner(&store, &tracker, &stop_servers);
-        let (keys, providers) = (security.clone(), self.config.provider_dir.clone());
+
+        let ApiLimits { request_bytes, watches, watch_send_timeout } = self.config.limits;
+        let watches = WatchSpawner::new(
+            store.clone(),
+            watches,
+            watch_send_timeout,
+            tracker.clone(),
+            stop_servers.clone(),
+        );
+        let (keys, credentials) = (security.clone(), notifier.credentials);
         let parts =
-            ApiParts::new(store.clone(), leader.clone(), watches, keys, backups, credentials, providers);
-        let api = Arc::new(Api::new(parts));
+            ApiParts::new(store.clone(), leader.clone(), watches, keys, backups, credentials, provider_dir);
         let (health, health_service) = tonic_health::server::health_reporter();
-        let routes = api_routes(&api, self.config.limits.request_bytes, health_service);
-        tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()).boxed());
+        let routes = api_routes(&Arc::new(Api::new(parts)), request_bytes, health_service);
+        let reporting = health::report(health, SERVICES, store.leadership());
+        tracker.spawn(stop_servers.clone().run_until_cancelled_owned(reporting.boxed()));
         let serving = ServerContext {
             leader,
             routes,
             store: store.clone(),
             audit: self.audit(&security)?,
+            access: watch::Sender::new(store.snapshot().shared_access()),
             security,
             tracker: tracker.clone(),
             stop: stop_servers.clone(),
         };
-        let access = serving.follow_access(&self.config.data_dir);
+        serving.follow_access(&self.config.data_dir);
         if let Some(path) = &self.config.socket {
-            serving.open_socket(&access, path)?;
+            serving.open_socket(path)?;
         }
-        let api = serving.open_api(&access, self.api);
-        let cluster = serving.open_cluster(
-            &access,
-            self.cluster,
-            self.cluster_address,
-            metrics,
-            stop_cluster.clone(),
-        )?;
+        let api = serving.open_api(self.api);
+        let cluster =
+            serving.open_cluster(self.cluster, self.cluster_address, metrics, stop_cluster.clone())?;
         tracing::info!(name = self.config.name, api = %self.api_address, cluster = %self.cluster_address, "master started");
         if store.status().waits_to_be_added && !is_joining {
             tracing::info!("{NO_CLUSTER}");
@@ -375,82 +371,45 @@ impl BoundMaster {
         })
     }
 
-    /// Asks the `others` to add this master if it is new, and announces its addresses.
-    fn spawn_membership(
+    /// Starts what every master does, whatever its role. A new master asks the `others` to add it.
+    fn spawn_upkeep(
         &self,
-        store: &Store,
-        security: &Security,
+        parts: &LeaderConfig,
         others: Vec<String>,
         tracker: &TaskTracker,
         stop: &CancellationToken,
     ) {
+        let LeaderConfig { store, security, notifier, stored_metrics, .. } = parts;
+        let spawn =
+            |task: BoxFuture<'static, ()>| tracker.spawn(stop.clone().run_until_cancelled_owned(task));
+        spawn(replication::run(stored_metrics.clone(), store.clone(), security.clone()).boxed());
+        spawn(leaderless::run(store.clone(), notifier.clone()).boxed());
         if store.status().waits_to_be_added && !others.is_empty() {
-            let joining = joining::request_membership(self.member(), others, security.trust());
-            tracker.spawn(run_until(joining, stop.clone()).boxed());
+            spawn(joining::request_membership(self.member(), others, security.trust()).boxed());
         }
         let is_listed = self.config.initial_masters.iter().any(|(name, _)| *name == self.config.name);
-        tracker.spawn(leadership::announce(store.clone(), self.member(), is_listed, stop.clone()).boxed());
-    }
-
-    /// Keeps the certificates current, and serves `/metrics`.
-    fn spawn_upkeep(
-        &self,
-        store: &Store,
-        security: &Security,
-        leader: &LeaderHandle,
-        tracker: &TaskTracker,
-        stop: &CancellationToken,
-    ) {
-        tracker.spawn(present_console_certificate(store.clone(), security.clone(), stop.clone()).boxed());
+        spawn(leadership::announce(store.clone(), self.member(), is_listed).boxed());
+        spawn(present_console_certificate(store.clone(), security.clone()).boxed());
         let clocks = store.clone();
         tracker.spawn(security.clone().renew(move || clocks.agreed_time(), stop.clone()).boxed());
         if let Some(address) = self.config.metrics_address {
-            tracker.spawn(serve_metrics(address, store.clone(), leader.clone(), stop.clone()));
+            tracker.spawn(serve_metrics(address, store.clone(), parts.handle(), stop.clone()));
         }
     }
 
-    fn stored_metrics(
-        &self,
-        store: &Store,
-        security: &Security,
-        tracker: &TaskTracker,
-        stop: &CancellationToken,
-    ) -> Arc<StoredMetrics> {
-        let stored = StoredMetrics::open(&self.config.data_dir);
-        let replicating = replication::run(stored.clone(), store.clone(), security.clone());
-        tracker.spawn(run_until(replicating.boxed(), stop.clone()));
-        stored
-    }
-
-    fn watch_spawner(&self, store: &Store, tracker: &TaskTracker, stop: &CancellationToken) -> WatchSpawner {
-        let limits = &self.config.limits;
-        WatchSpawner::new(
-            store.clone(),
-            limits.watches,
-            limits.watch_send_timeout,
-            tracker.clone(),
-            stop.clone(),
-        )
-    }
-
-    fn leader_config(
-        &self,
-        store: &Store,
-        notifier: &Notifier,
-        security: &Security,
-        backups: &BackupManager,
-        metrics: &Arc<StoredMetrics>,
-    ) -> LeaderConfig {
+    fn leader_config(&self, store: &Store, security: &Security) -> LeaderConfig {
+        let credentials =
+            CredentialReader::new(store.clone(), security.clone(), self.config.credentials_dir.clone());
         LeaderConfig {
             store: store.clone(),
             liveness: self.config.liveness.clone(),
             forms_routed: self.config.forms_routed,
             autoscale_period: self.config.autoscale_period,
             provider_dir: self.config.provider_dir.clone(),
-            notifier: notifier.clone(),
+            notifier: Notifier { programs: self.config.alert_programs.clone(), credentials },
             security: security.clone(),
-            backups: backups.clone(),
-            stored_metrics: metrics.clone(),
+            backups: BackupManager::new(store.clone(), security.clone(), self.config.backup.clone()),
+            stored_metrics: StoredMetrics::open(&self.config.data_dir),
             services: Default::default(),
         }
     }
@@ -514,10 +473,6 @@ async fn serve_metrics(address: SocketAddr, store: Store, leader: LeaderHandle, 
     };
     scrape::serve(address, ScrapePages { metrics: Arc::new(page), targets: Some(Arc::new(targets)) }, stop)
         .await;
-}
-
-async fn run_until(task: impl Future<Output = ()>, stop: CancellationToken) {
-    let _ = stop.run_until_cancelled(task).await;
 }
 
 /// A running master.

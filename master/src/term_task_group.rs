@@ -47,6 +47,11 @@ impl TermTaskGroup {
         });
     }
 
+    /// Like [`Self::spawn_vital`], for a task that is dropped when this master loses leadership.
+    pub fn spawn_vital_until_end(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_vital(name, |stop| stop.run_until_cancelled_owned(task.boxed()).map(drop));
+    }
+
     /// Resolves when this master loses leadership.
     pub async fn stopped(&self) {
         self.stop.cancelled().await;

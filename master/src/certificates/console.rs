@@ -5,7 +5,6 @@ use std::time::Duration;
 use skein_master_consensus::store::Store;
 use skein_security::site_certificate::SiteCertificate;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use super::CertificateReader;
 use crate::security::Security;
@@ -13,8 +12,8 @@ use crate::security::Security;
 /// Keeps a busy cluster from waking this task for every write.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs on every master until `stop`.
-pub async fn present_console_certificate(store: Store, security: Security, stop: CancellationToken) {
+/// Runs on every master.
+pub async fn present_console_certificate(store: Store, security: Security) {
     let (mut applied, mut presented) = (store.changed(), None);
     loop {
         let state = store.snapshot();
@@ -29,11 +28,8 @@ pub async fn present_console_certificate(store: Store, security: Security, stop:
                 Some((host, SiteCertificate::parse(&pem).ok()?.with_key(&pem).ok()?))
             }));
         }
-        let changed = async {
-            sleep(MIN_INTERVAL).await;
-            applied.changed().await
-        };
-        if !matches!(stop.run_until_cancelled(changed).await, Some(Ok(()))) {
+        sleep(MIN_INTERVAL).await;
+        if applied.changed().await.is_err() {
             return;
         }
     }

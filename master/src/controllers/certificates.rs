@@ -25,7 +25,6 @@ use skein_master_state::{
 use skein_os::settings::with_causes;
 use skein_security::ClusterKey;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     certificates::ServedCertificates,
@@ -49,8 +48,7 @@ pub struct CertificateLoop {
 }
 
 impl CertificateLoop {
-    /// Runs until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
+    pub async fn run(self) {
         let store = self.store.clone();
         let issuer = &Issuer::new(Arc::new(self));
         let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
@@ -67,7 +65,6 @@ impl CertificateLoop {
             }
             drop(state);
             tokio::select! {
-                () = stop.cancelled() => return,
                 () = sleep(LOOK_EVERY) => {}
                 Some((pause, task)) = running.next() => {
                     busy.remove(&task.host);

@@ -10,31 +10,26 @@ use std::{collections::BTreeMap, error::Error, time::Duration};
 use skein_common::Revision;
 use skein_master_consensus::{
     state_scans,
-    store::{ProposeError, StateComparison, Store},
+    store::{StateComparison, Store},
 };
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 /// Minimum interval between comparisons. Each comparison makes every master encode its whole state.
 const COMPARE_EVERY: Duration = Duration::from_mins(1);
 /// Minimum interval between replacements of one master's state, because each transfers the whole state.
 const REPLACE_EVERY: Duration = Duration::from_mins(10);
 
-/// Runs until `stop`.
-pub async fn run(store: Store, stop: CancellationToken) {
+pub async fn run(store: Store) {
     let mut comparer = StateComparer::new(store);
-    let comparing = async {
-        let mut compared_at = Instant::now();
-        loop {
-            sleep(COMPARE_EVERY).await;
-            let instances = comparer.store.snapshot().instance_count();
-            if compared_at.elapsed() >= state_scans::interval(COMPARE_EVERY, instances) {
-                comparer.pass().await;
-                compared_at = Instant::now();
-            }
+    let mut compared_at = Instant::now();
+    loop {
+        sleep(COMPARE_EVERY).await;
+        let instances = comparer.store.snapshot().instance_count();
+        if compared_at.elapsed() >= state_scans::interval(COMPARE_EVERY, instances) {
+            comparer.pass().await;
+            compared_at = Instant::now();
         }
-    };
-    stop.run_until_cancelled(comparing).await;
+    }
 }
 
 /// Compares the states, as the leader.
@@ -65,7 +60,7 @@ impl StateComparer {
                 Ok(comparison) => comparison,
                 // A master does not support comparisons yet, or this master is no longer the leader.
                 Err(error) => {
-                    log_failure(&error);
+                    tracing::debug!(error = &error as &dyn Error, "cannot compare the states");
                     return None;
                 }
             };
@@ -130,8 +125,4 @@ impl StateComparer {
         }
         replaced
     }
-}
-
-fn log_failure(error: &ProposeError) {
-    tracing::debug!(error = error as &dyn Error, "cannot compare the states");
 }

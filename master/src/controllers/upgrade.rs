@@ -11,23 +11,18 @@ use std::{error::Error, time::Duration};
 use skein_master_consensus::store::{MemberVersion, Store};
 use skein_master_state::{ClusterState, Command, CommandKind, FeatureLevel, command::Actor};
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 /// Interval between version queries to the other masters. They are queried only while the level can be raised.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs until `stop`.
-pub async fn run(store: Store, stop: CancellationToken) {
-    let watching = async {
-        let mut support = LevelSupportTimer::default();
-        loop {
-            if let Some(level) = look(&store, &mut support).await {
-                raise(&store, level).await;
-            }
-            sleep(LOOK_EVERY).await;
+pub async fn run(store: Store) {
+    let mut support = LevelSupportTimer::default();
+    loop {
+        if let Some(level) = look(&store, &mut support).await {
+            raise(&store, level).await;
         }
-    };
-    stop.run_until_cancelled(watching).await;
+        sleep(LOOK_EVERY).await;
+    }
 }
 
 async fn look(store: &Store, support: &mut LevelSupportTimer) -> Option<FeatureLevel> {

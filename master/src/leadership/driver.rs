@@ -44,9 +44,7 @@ pub(super) fn start(runners: Vec<Runner>, leader: &ErasedArc<LeaderServices>, pr
             applied: leader.sessions.store.changed(),
             recorded: leader.measurements.history.recorded(),
         };
-        leader.sessions.tasks.spawn_vital(runner.policy.name, |stop| async move {
-            stop.run_until_cancelled(Box::pin(driver.run(runner))).await;
-        });
+        leader.sessions.tasks.spawn_vital_until_end(runner.policy.name, driver.run(runner));
     }
 }
 

@@ -115,9 +115,10 @@ impl Effects {
     /// For an event that the whole controller waits for.
     fn spawn_vital(&self, work: impl Future<Output = Event> + Send + 'static) {
         let (events, work) = (self.events.clone(), Box::pin(work));
-        self.leader.sessions.tasks.spawn_vital("effect", |stop| async move {
-            stop.run_until_cancelled(async move { _ = events.send(work.await) }).await;
-        });
+        self.leader
+            .sessions
+            .tasks
+            .spawn_vital_until_end("effect", async move { _ = events.send(work.await) });
     }
 
     fn provider(&mut self, settings: &Arc<ProviderSettings>) -> Arc<dyn Provider> {

@@ -25,7 +25,6 @@ use tokio::{
     task::JoinSet,
     time::{MissedTickBehavior, interval, timeout},
 };
-use tokio_util::sync::CancellationToken;
 use tonic::transport::Endpoint;
 
 use self::service_host::{OpenConnection, ServiceHosts};
@@ -41,18 +40,7 @@ const BODY_BYTES: usize = 256 * 1024;
 /// Maximum number of concurrent queries.
 const AT_ONCE: usize = 64;
 
-/// Runs until `stop`.
 pub(super) async fn run(
-    store: Store,
-    autoscaling: Arc<LeaderAutoscaling>,
-    agents: Arc<ExecStreams>,
-    period: Duration,
-    stop: CancellationToken,
-) {
-    stop.run_until_cancelled(poll_sources(store, autoscaling, agents, period)).await;
-}
-
-async fn poll_sources(
     store: Store,
     autoscaling: Arc<LeaderAutoscaling>,
     agents: Arc<ExecStreams>,

@@ -19,7 +19,6 @@ use skein_master_metrics::alerting::{
 use skein_master_state::alerts::AlertingState;
 use skein_os::{clock, durable_file};
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
 
 use super::Notifier;
 use crate::blocking;
@@ -36,12 +35,7 @@ const FILE: &str = "no-leader.json";
 /// When the alert started, and the receivers that await its resolution.
 type Unresolved = Option<(Timestamp, Vec<String>)>;
 
-/// Runs until `stop`.
-pub async fn run(store: Store, notifier: Notifier, stop: CancellationToken) {
-    stop.run_until_cancelled(watch(store, notifier)).await;
-}
-
-async fn watch(store: Store, notifier: Notifier) {
+pub async fn run(store: Store, notifier: Notifier) {
     let mut ticks = interval(LOOK_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let directory = store.data_dir().to_owned();

@@ -10,7 +10,7 @@
 
 mod restricted_calls;
 
-use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
+use std::{error::Error, future::pending, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::access::{Caller, Digest, Role, User};
 use skein_master_consensus::store::{LEADER_TIMEOUT, Store};
@@ -21,7 +21,6 @@ use tokio::{
     sync::{Semaphore, watch},
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
-use tokio_util::sync::CancellationToken;
 use tonic::{
     Status,
     body::Body,
@@ -100,10 +99,10 @@ enum Credentials {
     Key(Digest),
 }
 
-/// Publishes the cluster's access state until `stop`. Other state changes do not wake the receivers.
-pub async fn follow(store: Store, access: watch::Sender<Arc<AccessState>>, stop: CancellationToken) {
+/// Publishes the cluster's access state. Other state changes do not wake the receivers.
+pub async fn follow(store: Store, access: watch::Sender<Arc<AccessState>>) {
     let mut applied = store.changed();
-    while matches!(stop.run_until_cancelled(applied.changed()).await, Some(Ok(()))) {
+    while applied.changed().await.is_ok() {
         let newest = store.snapshot().shared_access();
         let is_new = access.send_if_modified(|known| {
             let is_new = !Arc::ptr_eq(known, &newest);
@@ -117,11 +116,7 @@ pub async fn follow(store: Store, access: watch::Sender<Arc<AccessState>>, stop:
 }
 
 /// Switches to the cluster key that the state specifies, and locks the key files to match the state.
-pub async fn follow_key(
-    security: Security,
-    mut access: watch::Receiver<Arc<AccessState>>,
-    stop: CancellationToken,
-) {
+pub async fn follow_key(security: Security, mut access: watch::Receiver<Arc<AccessState>>) {
     let mut followed = None;
     loop {
         let state = access.borrow_and_update().clone();
@@ -130,16 +125,12 @@ pub async fn follow_key(
             match security.follow(&state) {
                 Ok(()) => followed = named,
                 Err(error) => {
-                    tracing::error!(
-                        error = &error as &dyn std::error::Error,
-                        "cannot change the cluster key"
-                    );
+                    tracing::error!(error = &error as &dyn Error, "cannot change the cluster key");
                 }
             }
         }
-        match stop.run_until_cancelled(timeout(LOOK_EVERY, access.changed())).await {
-            Some(Ok(Ok(())) | Err(_)) => {}
-            Some(Ok(Err(_))) | None => return,
+        if let Ok(Err(_)) = timeout(LOOK_EVERY, access.changed()).await {
+            return;
         }
     }
 }
@@ -149,15 +140,13 @@ pub async fn end_plain_text(
     security: Security,
     mut access: watch::Receiver<Arc<AccessState>>,
     data_dir: PathBuf,
-    stop: CancellationToken,
 ) {
-    let required = access.wait_for(|access| access.requires_tls);
-    if !security.has_key() || !matches!(stop.run_until_cancelled(required).await, Some(Ok(_))) {
+    if !security.has_key() || access.wait_for(|access| access.requires_tls).await.is_err() {
         return;
     }
     security.accept_plain(false);
     if let Err(error) = joining::require_tls(&data_dir) {
-        let error = &error as &dyn std::error::Error;
+        let error = &error as &dyn Error;
         tracing::error!(
             error,
             "after a restart this master accepts plaintext connections until it has read its log"

@@ -4,36 +4,18 @@
 //! otherwise restart it. Each API service is NOT_SERVING once the leader has been unknown for longer than a call would
 //! wait for one.
 
-use std::time::Duration;
-
 use skein_master_consensus::store::{LEADER_TIMEOUT, Leadership, leaderless};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-/// Reports `services` until `stop`.
-pub async fn report(
-    health: HealthReporter,
-    services: &[&str],
-    leadership: watch::Receiver<Leadership>,
-    stop: CancellationToken,
-) {
-    stop.run_until_cancelled(follow(&health, services, leadership, LEADER_TIMEOUT)).await;
-}
-
-async fn follow(
-    health: &HealthReporter,
-    services: &[&str],
-    mut leadership: watch::Receiver<Leadership>,
-    max_wait: Duration,
-) {
+pub async fn report(health: HealthReporter, services: &[&str], mut leadership: watch::Receiver<Leadership>) {
     loop {
-        set(health, services, ServingStatus::NotServing).await;
+        set(&health, services, ServingStatus::NotServing).await;
         if leadership.wait_for(|seen| seen.leader_id.is_some()).await.is_err() {
             return;
         }
-        set(health, services, ServingStatus::Serving).await;
-        leaderless(leadership.clone(), max_wait).await;
+        set(&health, services, ServingStatus::Serving).await;
+        leaderless(leadership.clone(), LEADER_TIMEOUT).await;
     }
 }
 
@@ -45,6 +27,8 @@ async fn set(health: &HealthReporter, services: &[&str], status: ServingStatus) 
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tokio::time::{Instant, sleep};
     use tonic::Request;
     use tonic_health::{
@@ -65,7 +49,7 @@ mod tests {
             asked.check(request).await.unwrap().into_inner().status
         };
         let (serving, not_serving) = (ServingStatus::Serving as i32, ServingStatus::NotServing as i32);
-        tokio::spawn(report(health, &["api"], leadership, CancellationToken::new()));
+        tokio::spawn(report(health, &["api"], leadership));
         let began = Instant::now();
         let (election, moment) = (LEADER_TIMEOUT / 2, Duration::from_millis(1));
         for (leader_id, after, expected) in [

@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{FutureExt as _, future::OptionFuture};
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, OptionFuture},
+};
 use hyper::{Request, body, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use skein_gateway::serve_http1;
@@ -77,70 +80,58 @@ pub(super) struct ServerContext {
     pub(super) store: Store,
     pub(super) security: Security,
     pub(super) audit: AuditLog,
+    /// The access state that all access checks watch.
+    pub(super) access: watch::Sender<Arc<AccessState>>,
     pub(super) leader: LeaderHandle,
     pub(super) tracker: TaskTracker,
     pub(super) stop: CancellationToken,
 }
 
-/// The access state that all access checks watch.
-pub(super) struct AccessStateWatch(watch::Receiver<Arc<AccessState>>);
-
 impl ServerContext {
     /// Starts the tasks that follow the cluster's access state.
-    pub(super) fn follow_access(&self, data_dir: &Path) -> AccessStateWatch {
-        let (sender, access) = watch::channel(self.store.snapshot().shared_access());
+    pub(super) fn follow_access(&self, data_dir: &Path) {
+        let until_stop = |task: BoxFuture<'static, ()>| self.stop.clone().run_until_cancelled_owned(task);
         // On Raft's threads, so that a write wakes no other thread of a follower.
-        let following = access_check::follow(self.store.clone(), sender, self.stop.clone()).boxed();
-        self.tracker.spawn_on(following, self.store.runtime());
-        let ending = access_check::end_plain_text(
-            self.security.clone(),
-            access.clone(),
-            data_dir.to_owned(),
-            self.stop.clone(),
-        );
-        self.tracker.spawn(ending.boxed());
-        self.tracker.spawn(
-            access_check::follow_key(self.security.clone(), access.clone(), self.stop.clone()).boxed(),
-        );
-        AccessStateWatch(access)
+        let following = access_check::follow(self.store.clone(), self.access.clone());
+        self.tracker.spawn_on(until_stop(following.boxed()), self.store.runtime());
+        let (security, access) = (self.security.clone(), self.access.subscribe());
+        let ending = access_check::end_plain_text(security.clone(), access.clone(), data_dir.to_owned());
+        self.tracker.spawn(until_stop(ending.boxed()));
+        self.tracker.spawn(until_stop(access_check::follow_key(security, access).boxed()));
     }
 
-    fn checked(&self, access: &AccessStateWatch, routes: Routes) -> Handler {
-        let (store, security) = (self.store.clone(), self.security.clone());
-        let check =
-            AccessCheck::new(store, security, access.0.clone(), self.audit.clone(), self.leader.clone());
+    fn checked(&self, routes: Routes) -> Handler {
+        let (store, security, access) = (self.store.clone(), self.security.clone(), self.access.subscribe());
+        let check = AccessCheck::new(store, security, access, self.audit.clone(), self.leader.clone());
         super::version_header::added(check.wrap_handler(status_codes::corrected(routes.into_handler())))
     }
 
     /// Serves agents, users, API clients and browsers.
-    pub(super) fn open_api(&self, access: &AccessStateWatch, listener: TcpListener) -> JoinHandle<()> {
+    pub(super) fn open_api(&self, listener: TcpListener) -> JoinHandle<()> {
         let incoming = listener::accept(listener, PortKind::Api, self.security.clone());
-        let service = console::in_front_of(self.checked(access, self.routes.clone()));
+        let service = console::in_front_of(self.checked(self.routes.clone()));
         serve(incoming, service, API_FRAME_BYTES, self.stop.clone())
     }
 
     /// Serves root on this machine.
-    pub(super) fn open_socket(&self, access: &AccessStateWatch, path: &Path) -> Result<(), StartError> {
+    pub(super) fn open_socket(&self, path: &Path) -> Result<(), StartError> {
         let incoming = listener::accept_local(own_socket(path)?);
-        let service = console::in_front_of(self.checked(access, self.routes.clone()));
+        let service = console::in_front_of(self.checked(self.routes.clone()));
         let served = serve(incoming, service, API_FRAME_BYTES, self.stop.clone());
         let (stopped, path) = (self.stop.clone(), path.to_owned());
-        self.tracker.spawn(
-            async move {
-                stopped.cancelled().await;
-                drain(served).await;
-                // Otherwise clients would find a stale socket.
-                let _is_gone = fs::remove_file(path);
-            }
-            .boxed(),
-        );
+        let cleanup = async move {
+            stopped.cancelled().await;
+            drain(served).await;
+            // Otherwise clients would find a stale socket.
+            let _is_gone = fs::remove_file(path);
+        };
+        self.tracker.spawn(cleanup.boxed());
         Ok(())
     }
 
     /// Serves the other masters, on Raft's threads.
     pub(super) fn open_cluster(
         &self,
-        access: &AccessStateWatch,
         listener: TcpListener,
         address: SocketAddr,
         metrics: Arc<StoredMetrics>,
@@ -158,7 +149,7 @@ impl ServerContext {
         let incoming = listener::accept(listener, PortKind::Cluster, self.security.clone());
         // Masters forward their users' calls over this port, where the forwarded identity is trusted.
         let routes = self.routes.clone().with(blocks).with(RaftServer::service(self.store.clone()));
-        let service = with_api_calls_on(api_runtime, self.checked(access, routes));
+        let service = with_api_calls_on(api_runtime, self.checked(routes));
         Ok(serve(incoming, service, CLUSTER_FRAME_BYTES, stop))
     }
 }
