@@ -18,7 +18,7 @@ use skein_common::{
     placement::{Affinity, AffinityKind, PlacementStrategy, TopologyKey, TopologySpread},
     service::{ContainerSpec, DisruptionBudget, Generation, ServiceMode, ServiceSpec},
 };
-use skein_master_planner::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
+use skein_master_planner::scheduler::{PlacementGroup, PlacementItem, Scheduler};
 use skein_master_state::{
     ClusterState, Command, CommandKind,
     command::{Actor, AgentInstanceReport, NewInstance, Plan},
@@ -99,10 +99,7 @@ fn place(state: &ClusterState, specs: &[ServiceSpec]) -> PlacementTimings {
         let elapsed = begun.elapsed();
         outcome.total += elapsed;
         outcome.each.push(elapsed / count.max(1));
-        outcome.placed.extend(decisions.iter().filter_map(|decision| match decision {
-            PlacementDecision::Placed(placed) => Some(placed.node),
-            PlacementDecision::Unplaced { .. } => None,
-        }));
+        outcome.placed.extend(decisions.iter().flatten().map(|placed| placed.node));
     }
     outcome
 }

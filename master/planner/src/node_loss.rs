@@ -22,7 +22,7 @@ use skein_master_state::{
 
 use crate::{
     left_copies::newer_original,
-    scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
+    scheduler::{PlacementItem, Scheduler},
     start_checks::StartSurvey,
 };
 
@@ -113,7 +113,7 @@ pub(crate) fn reserve_for_stopped<'a>(
             state.service(id).filter(|one| pinned.is_some() && !is_counted && !one.is_stopped())
         {
             let item = PlacementItem { pinned, ..PlacementItem::new(InstanceId::from_random(1)) };
-            scheduler.place(&PlacementGroup { service: id, items: vec![item], spec: &service.spec });
+            _ = scheduler.place_one(id, &service.spec, item);
         }
     }
 }
@@ -214,21 +214,16 @@ fn place<'a>(
         }
     }
     let item = PlacementItem { former_copies, ..PlacementItem::new(InstanceId::from_random(1)) };
-    match scheduler
-        .place(&PlacementGroup { service: service.id, items: vec![item], spec: &service.spec })
-        .pop()
-    {
-        Some(PlacementDecision::Placed(placed)) => Ok(placed.node),
-        Some(PlacementDecision::Unplaced { explanation }) if is_confined(state, service) => Err(format!(
+    match scheduler.place_one(service.id, &service.spec, item) {
+        Ok(placed) => Ok(placed.node),
+        Err(explanation) if is_confined(state, service) => Err(format!(
             "the placement constraints of {} exclude every node that is up ({explanation}): change them and \
              deploy, then restore it without waiting for that deployment",
             service.spec.name
         )),
-        Some(PlacementDecision::Unplaced { explanation }) => {
-            Err(obstacle
-                .unwrap_or_else(|| format!("the instance does not fit on any other node: {explanation}")))
+        Err(why) => {
+            Err(obstacle.unwrap_or_else(|| format!("the instance does not fit on any other node: {why}")))
         }
-        None => Err("the instance does not fit on any other node".to_owned()),
     }
 }
 

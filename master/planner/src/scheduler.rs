@@ -100,11 +100,7 @@ pub struct MoveTarget {
 }
 
 /// The node of an instance, or why it has none.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PlacementDecision {
-    Placed(NodeAllocation),
-    Unplaced { explanation: String },
-}
+pub type PlacementDecision = Result<NodeAllocation, String>;
 
 /// The chosen node, and the ports and devices that the instance gets there.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -210,15 +206,17 @@ impl<'a> Scheduler<'a> {
                 return self.place_pinned(&mut work, item, node);
             }
             if !item.former_copies.is_empty() {
-                return self.place_away_from_copies(&mut work, item);
+                self.update_costs(&work);
+                let position =
+                    self.best_without_copy(&work, item).ok_or_else(|| self.diagnose(&work, item))?;
+                return self.take(&mut work, item.instance, position).0;
             }
             if ranking.is_none() {
                 ranking = Some(self.rank(&work, loose));
             }
             let best = ranking.as_mut().and_then(|ranking| self.best(&work, ranking, &item.failed_on));
             let Some(position) = best else {
-                let text = explanation.get_or_insert_with(|| self.diagnose(&work, item));
-                return PlacementDecision::Unplaced { explanation: text.clone() };
+                return Err(explanation.get_or_insert_with(|| self.diagnose(&work, item)).clone());
             };
             let (decision, frees) = self.take(&mut work, item.instance, position);
             if let Some(ranking) = &mut ranking {
@@ -231,13 +229,26 @@ impl<'a> Scheduler<'a> {
         let mut decisions: Vec<_> =
             items.map(|(item, bound)| bound.unwrap_or_else(|| decide(item))).collect();
         for (item, decision) in group.items.iter().zip(&mut decisions) {
-            if matches!(decision, PlacementDecision::Unplaced { .. })
+            if decision.is_err()
                 && let Some(position) = self.node_for_successor(&work, group.spec, item)
             {
                 *decision = self.take(&mut work, item.instance, position).0;
             }
         }
         decisions
+    }
+
+    /// Like [`Self::place`], for a single instance.
+    ///
+    /// # Errors
+    /// Why no node can take it.
+    pub fn place_one(
+        &mut self,
+        id: ServiceId,
+        spec: &'a ServiceSpec,
+        item: PlacementItem,
+    ) -> PlacementDecision {
+        self.place(&PlacementGroup { service: id, items: vec![item], spec }).remove(0)
     }
 
     fn place_move(&mut self, work: &mut GroupContext<'a>, item: &PlacementItem) -> Option<PlacementDecision> {
@@ -264,29 +275,12 @@ impl<'a> Scheduler<'a> {
         item: &PlacementItem,
         node: NodeId,
     ) -> PlacementDecision {
-        let Some(position) = self.fleet.position(node) else {
-            return PlacementDecision::Unplaced { explanation: format!("node {node} does not exist") };
+        let position = self.fleet.position(node).ok_or_else(|| format!("node {node} does not exist"))?;
+        let Some(refusal) = self.refusal(work, position) else {
+            return self.take(work, item.instance, position).0;
         };
-        match self.refusal(work, position) {
-            None => self.take(work, item.instance, position).0,
-            Some(refusal) => {
-                let why = if item.follows_data { VOLUMES_ARE_ON } else { "" };
-                let name = &self.fleet.rooms[position].node.description.name;
-                PlacementDecision::Unplaced { explanation: format!("{why}{name}: {refusal}") }
-            }
-        }
-    }
-
-    fn place_away_from_copies(
-        &mut self,
-        work: &mut GroupContext<'a>,
-        item: &PlacementItem,
-    ) -> PlacementDecision {
-        self.update_costs(work);
-        match self.best_without_copy(work, item) {
-            Some(position) => self.take(work, item.instance, position).0,
-            None => PlacementDecision::Unplaced { explanation: self.diagnose(work, item) },
-        }
+        let why = if item.follows_data { VOLUMES_ARE_ON } else { "" };
+        Err(format!("{why}{}: {refusal}", self.fleet.rooms[position].node.description.name))
     }
 
     /// The first reason why the node cannot take an instance.
@@ -308,19 +302,11 @@ impl<'a> Scheduler<'a> {
     ) -> (PlacementDecision, bool) {
         // The filters have just found devices and ports free. These branches only avoid a panic.
         let Some(devices) = self.take_devices(work, position) else {
-            return (
-                PlacementDecision::Unplaced {
-                    explanation: "the requested devices are no longer available on the node".to_owned(),
-                },
-                false,
-            );
+            return (Err("the requested devices are no longer available on the node".to_owned()), false);
         };
         let room = &mut self.fleet.rooms[position];
         let Some(ports) = self.ports.take(&room.node.description.address, instance, work.need.ports) else {
-            return (
-                PlacementDecision::Unplaced { explanation: FilterReason::NoFreePort.to_string() },
-                false,
-            );
+            return (Err(FilterReason::NoFreePort.to_string()), false);
         };
         room.reserved = room.reserved.saturating_add(work.need.reservation);
         room.expected = room.expected.map(|load| load.saturating_add(work.size));
@@ -331,7 +317,7 @@ impl<'a> Scheduler<'a> {
         self.fleet.add_same(position);
         self.placed.entry(work.service).or_default().push(position);
         let frees = work.topology.placed(position);
-        (PlacementDecision::Placed(NodeAllocation { node, ports, devices }), frees)
+        (Ok(NodeAllocation { node, ports, devices }), frees)
     }
 
     fn take_devices(&mut self, work: &GroupContext<'_>, position: usize) -> Option<Vec<DeviceShare>> {

@@ -11,9 +11,7 @@ use skein_common::{
     random::SplitMix64,
     service::{ContainerSpec, PlacementPolicy, ResourceRequirements, ServiceSpec},
 };
-use skein_master_planner::scheduler::{
-    ClusterAllocation, PlacementDecision, PlacementGroup, PlacementItem, Scheduler,
-};
+use skein_master_planner::scheduler::{ClusterAllocation, PlacementGroup, PlacementItem, Scheduler};
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 
 use super::trace::{Trace, TraceInstances, TraceNode};
@@ -112,8 +110,7 @@ impl PlacementReplay {
                 let decisions = scheduler.place(&group);
                 let elapsed = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
                 times.push((elapsed / count, count));
-                let new =
-                    decisions.iter().filter(|d| matches!(d, PlacementDecision::Placed(_))).count() as u64;
+                let new = decisions.iter().flatten().count() as u64;
                 placed += new;
                 all_placed += new;
                 if all_placed > MAX_INSTANCES {

@@ -16,7 +16,7 @@ use skein_master_state::{
 use super::{Assessment, Blocker, Obstacle, Ruling};
 use crate::{
     data_placement::{Replica, proxy_backends},
-    scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
+    scheduler::{PlacementItem, Scheduler},
 };
 
 /// How long a replacement may wait for a node. It can depend on other moves, for example through an affinity.
@@ -111,14 +111,8 @@ impl Assessment<'_> {
         self.state.node(instance.node?).filter(|node| node.availability == Availability::Drained)?;
         let others = self.state.without(instance.id);
         let required_memory = self.state.measured_size(instance.service, instance.slot).memory_bytes;
-        let items = vec![PlacementItem { required_memory, ..PlacementItem::new(instance.id) }];
-        match Scheduler::new(&others)
-            .place(&PlacementGroup { service: instance.service, items, spec: own })
-            .pop()?
-        {
-            PlacementDecision::Placed(_) => None,
-            PlacementDecision::Unplaced { explanation } => Some(no_room(&explanation)),
-        }
+        let item = PlacementItem { required_memory, ..PlacementItem::new(instance.id) };
+        Scheduler::new(&others).place_one(instance.service, own, item).err().map(|why| no_room(&why))
     }
 
     /// Replicas move a few at a time, so a stuck replacement also holds up the others on the node.

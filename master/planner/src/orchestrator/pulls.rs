@@ -21,7 +21,7 @@ use super::{
     rollout_survey::{ReplacementCandidate, RolloutSurvey},
     slots::{ServiceSlots, misplaced},
 };
-use crate::scheduler::{MoveTarget, PlacementDecision, PlacementGroup, Scheduler};
+use crate::scheduler::{MoveTarget, PlacementGroup, Scheduler};
 
 /// The nodes of at least this many outdated instances prefetch. All at once would slow down the current batch's pulls.
 const MIN_PREFETCHED: usize = 8;
@@ -132,7 +132,7 @@ fn predict_nodes(
         });
         let group = PlacementGroup { service: service.id, items: items.collect(), spec };
         for (instance, decision) in instances.iter().zip(scheduler.place(&group)) {
-            if let PlacementDecision::Placed(placed) = decision {
+            if let Ok(placed) = decision {
                 nodes.insert(instance.slot, placed.node);
             }
         }

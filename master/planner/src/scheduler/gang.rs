@@ -8,7 +8,7 @@
 //!
 //! See `orchestrator` for which instances form a gang.
 
-use super::{NodeAllocation, PlacementDecision, PlacementGroup, Preemption, Scheduler};
+use super::{NodeAllocation, PlacementGroup, Preemption, Scheduler};
 
 /// Why a gang was not placed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,8 +29,8 @@ impl<'a> Scheduler<'a> {
         let (mut placed, mut lacking) = (Vec::new(), Vec::new());
         for decision in self.place(group) {
             match decision {
-                PlacementDecision::Placed(found) => placed.push(found),
-                PlacementDecision::Unplaced { explanation } => lacking.push(explanation),
+                Ok(found) => placed.push(found),
+                Err(explanation) => lacking.push(explanation),
             }
         }
         let missing = lacking.len();

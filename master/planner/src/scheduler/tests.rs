@@ -23,8 +23,8 @@ fn place(cluster: &Cluster, spec: &ServiceSpec, items: Vec<PlacementItem>) -> Ve
 /// The names of the chosen nodes, or the explanation.
 fn chosen(cluster: &Cluster, decisions: &[PlacementDecision]) -> Vec<String> {
     let tell = |decision: &PlacementDecision| match decision {
-        PlacementDecision::Placed(NodeAllocation { node, .. }) => cluster.state.node_name(*node),
-        PlacementDecision::Unplaced { explanation } => explanation.clone(),
+        Ok(NodeAllocation { node, .. }) => cluster.state.node_name(*node),
+        Err(explanation) => explanation.clone(),
     };
     decisions.iter().map(tell).collect()
 }
@@ -103,11 +103,7 @@ fn the_emptiest_node_is_chosen() {
     cluster.settle();
     let taken = cluster.live(first)[0].node.unwrap();
     let decisions = place(&cluster, &replicated("web", 2), items(2));
-    assert!(
-        decisions
-            .iter()
-            .all(|d| !matches!(d, PlacementDecision::Placed(NodeAllocation { node, .. }) if *node == taken))
-    );
+    assert!(decisions.iter().all(|d| !matches!(d, Ok(NodeAllocation { node, .. }) if *node == taken)));
     // The number of the service's own instances counts more than free resources.
     let again = PlacementGroup {
         service: ServiceId::from_random(2),

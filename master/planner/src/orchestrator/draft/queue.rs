@@ -36,8 +36,8 @@ use crate::{
     disruption, mirrors,
     node_loss::reserve_for_stopped,
     scheduler::{
-        BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementDecision, PlacementExplanation, PlacementGroup,
-        PlacementItem, Preemption, Scheduler,
+        BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementExplanation, PlacementGroup, PlacementItem,
+        Preemption, Scheduler,
     },
 };
 
@@ -449,14 +449,14 @@ impl<'a> PlanDraft<'a> {
         let (mut unplaced, mut pinned) = (0, Vec::new());
         for ((waiting, item), decision) in group.iter().zip(&items.items).zip(decisions) {
             match decision {
-                PlacementDecision::Placed(placed) => {
+                Ok(placed) => {
                     self.planned.extend(
                         (spec.has_local_volumes() || has_project_data(spec))
                             .then_some(((*service, waiting.slot), placed.node)),
                     );
                     self.assign(waiting, placed);
                 }
-                PlacementDecision::Unplaced { mut explanation } => {
+                Err(mut explanation) => {
                     if item.follows_data
                         && item.pinned == crate::data_placement::proxy_backends::tied_node(self.state, spec)
                     {
@@ -643,12 +643,9 @@ impl<'a> PlanDraft<'a> {
     ) -> Option<NodeId> {
         let (others, spec) =
             (self.state.without(instance.id), self.state.spec(instance.service, generation)?);
-        let items = vec![self.successor_item(instance, generation)];
-        let group = PlacementGroup { service: instance.service, items, spec };
-        match Scheduler::new(&others).with_measured(self.measured).place(&group).pop()? {
-            PlacementDecision::Placed(placed) => Some(placed.node),
-            PlacementDecision::Unplaced { .. } => None,
-        }
+        let mut scheduler = Scheduler::new(&others).with_measured(self.measured);
+        let item = self.successor_item(instance, generation);
+        scheduler.place_one(instance.service, spec, item).ok().map(|placed| placed.node)
     }
 
     fn assign(&mut self, waiting: &QueuedInstance, placed: NodeAllocation) {

@@ -285,7 +285,7 @@ fn explanation_lists_filters_and_score_terms() {
     assert_eq!(last.behind, "the slot recently failed on this node");
     // The best node of the explanation is the one that is chosen.
     let decisions = Scheduler::new(&cluster.state).place(&group);
-    let PlacementDecision::Placed(placed) = &decisions[0] else { panic!("{decisions:?}") };
+    let Ok(placed) = &decisions[0] else { panic!("{decisions:?}") };
     assert_eq!(placed.node, explained.best[0].node);
 }
 
@@ -342,7 +342,7 @@ fn recent_failure_costs_as_much_as_one_instance() {
     let place = |cluster: &Cluster, count| {
         let group = PlacementGroup { service: web, items: items(count), spec: &spec };
         let told = Scheduler::new(&cluster.state).place(&group);
-        let there = |decision: &&PlacementDecision| matches!(decision, PlacementDecision::Placed(placed) if placed.node == bad);
+        let there = |decision: &&PlacementDecision| matches!(decision, Ok(placed) if placed.node == bad);
         told.iter().filter(there).count()
     };
     assert_eq!(place(&cluster, 1), 0);
@@ -443,7 +443,7 @@ proptest! {
                 .collect();
             let mut same: BTreeMap<NodeId, u32> = BTreeMap::new();
             for decision in decisions {
-                let PlacementDecision::Placed(placed) = decision else { continue };
+                let Ok(placed) = decision else { continue };
                 let node = cluster.state.node(placed.node).unwrap();
                 let sum = used.entry(placed.node).or_default();
                 *sum = sum.saturating_add(spec.resources.reservation);
@@ -504,10 +504,8 @@ fn measured_load_breaks_ties_or_dominates_by_weight() {
         let group = PlacementGroup { service: ServiceId::from_random(5), items, spec };
         let decisions = Scheduler::new(&cluster.state).with_measured(&busy).place(&group);
         let position = |decision: PlacementDecision| match decision {
-            PlacementDecision::Placed(placed) => {
-                nodes.iter().position(|node| *node == placed.node).expect("known")
-            }
-            PlacementDecision::Unplaced { explanation } => panic!("{explanation}"),
+            Ok(placed) => nodes.iter().position(|node| *node == placed.node).expect("known"),
+            Err(explanation) => panic!("{explanation}"),
         };
         decisions.into_iter().map(position).collect()
     };

@@ -14,7 +14,7 @@ use skein_master_state::storage::{
 
 use crate::{
     node_loss::reserve_for_stopped,
-    scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
+    scheduler::{PlacementItem, Scheduler},
     volume_move::{self, MoveRequest},
     volume_tasks::{ReplicaKey, VolumePlanner, removal::replica_needing},
 };
@@ -155,10 +155,8 @@ impl VolumePlanner {
             all.into_iter().filter_map(|((id, slot), to)| Some((future.service(id)?, slot, to))).collect();
         all.sort_by_key(|(service, ..)| service.spec.placement.affinities.len());
         for (service, slot, to) in all {
-            let items =
-                vec![PlacementItem { pinned: Some(to), ..PlacementItem::new(InstanceId::from_random(1)) }];
-            let group = PlacementGroup { service: service.id, items, spec: &service.spec };
-            if let Some(PlacementDecision::Unplaced { explanation }) = scheduler.place(&group).pop() {
+            let item = PlacementItem { pinned: Some(to), ..PlacementItem::new(InstanceId::from_random(1)) };
+            if let Err(explanation) = scheduler.place_one(service.id, &service.spec, item) {
                 let (name, to) = (state.slot_name(service, slot), state.node_name(to));
                 return Err(format!("{name} could not start on {to} ({explanation}): see skein node ls"));
             }
