@@ -41,9 +41,9 @@ impl Controller for Liveness {
         for (witness, (silent, at)) in contacts.witnesses {
             self.detector.record_silent_machines(witness, silent, at);
         }
-        self.detector.set_unresponsive_engines(contacts.silent_engines);
-        self.detector.set_rejections(contacts.rejections);
-        let LivenessEvaluation { verdicts, held, .. } = self.detector.judge(state, elapsed);
+        self.detector.silent_engines = contacts.silent_engines;
+        self.detector.rejections = contacts.rejections;
+        let LivenessEvaluation { verdicts, held } = self.detector.judge(state, elapsed);
         let command = (!verdicts.is_empty()).then_some(CommandKind::JudgeNodes { verdicts });
         let mut output = Output::new(command, JUDGE_EVERY);
         if mem::replace(&mut self.held, held.len()) != held.len() {

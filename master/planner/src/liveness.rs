@@ -7,7 +7,7 @@
 //! stopped responding (`witnesses`). This applies only while too few nodes are overdue for the circuit breaker to
 //! engage.
 //!
-//! **The circuit breaker.** When many nodes become unresponsive within a minute (default: more than max(2, 20 %)), it
+//! **The circuit breaker.** When many nodes become unresponsive within a minute (more than max(2, 20 %)), it
 //! is more likely that this master cannot reach them than that they all failed. The leader holds them at Unknown and
 //! does not reschedule their instances. A held node is released when it sends a heartbeat. All held nodes are released
 //! once enough have returned that the rest may really have failed; the rest are marked Down after one more grace
@@ -45,6 +45,16 @@ const TOLERATED_DELAY: Duration = Duration::from_secs(1);
 /// Time that a new leader may need to open the session of a node with hundreds of instances.
 const GRACE_PER_NODE: Duration = Duration::from_millis(20);
 const LONGEST_GRACE: Duration = Duration::from_mins(1);
+/// Maximum number of heartbeats per second that the leader should receive. Larger clusters use a longer interval.
+const BEATS_PER_SECOND: u32 = 1_000;
+/// Heartbeats that may be missed before a node is Unknown.
+const MISSED_BEATS: u32 = 3;
+/// The circuit breaker engages when more than this many nodes …
+const MASS_FAILURE_NODES: usize = 2;
+/// … and more than this percentage of the live nodes …
+const MASS_FAILURE_PERCENT: usize = 20;
+/// … become unresponsive within this time.
+const MASS_FAILURE_WINDOW: Duration = Duration::from_secs(60);
 const SILENT_ENGINE: &str = "the container engine is not responding";
 
 /// Thresholds that determine when an unresponsive node is Unknown, Down or held.
@@ -52,36 +62,21 @@ const SILENT_ENGINE: &str = "the container engine is not responding";
 pub struct LivenessConfig {
     /// Interval between two heartbeats of a node; longer in large clusters.
     pub heartbeat: Duration,
-    /// Maximum number of heartbeats per second that the leader should receive. Larger clusters use a longer interval.
-    pub beats_per_second: u32,
-    /// Heartbeats that may be missed before a node is Unknown.
-    pub missed: u32,
     /// Time without a heartbeat after which a node is Down; at least one heartbeat interval longer than for Unknown.
     pub down_after: Duration,
     /// Whether a node is Down before `down_after` if other nodes report that its machine has stopped responding.
     pub uses_witnesses: bool,
     /// Grace period that a new leader grants to nodes that are not Down; longer in large clusters.
     pub grace: Duration,
-    /// The circuit breaker engages when more than this many nodes …
-    pub mass_failure_nodes: u32,
-    /// … and more than this percentage of the live nodes …
-    pub mass_failure_percent: u32,
-    /// … become unresponsive within this time.
-    pub mass_failure_window: Duration,
 }
 
 impl Default for LivenessConfig {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_secs(2),
-            beats_per_second: 1_000,
-            missed: 3,
             down_after: Duration::from_secs(10),
             uses_witnesses: true,
             grace: Duration::from_secs(10),
-            mass_failure_nodes: 2,
-            mass_failure_percent: 20,
-            mass_failure_window: Duration::from_secs(60),
         }
     }
 }
@@ -91,7 +86,7 @@ impl LivenessConfig {
     #[must_use]
     pub fn heartbeat(&self, nodes: usize) -> Duration {
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-        let least = Duration::from_secs(1).saturating_mul(nodes) / self.beats_per_second.max(1);
+        let least = Duration::from_secs(1).saturating_mul(nodes) / BEATS_PER_SECOND;
         self.heartbeat.max(least)
     }
 
@@ -103,18 +98,17 @@ impl LivenessConfig {
     }
 
     fn unknown_after(&self, nodes: usize) -> Duration {
-        self.heartbeat(nodes).saturating_mul(self.missed.max(1))
+        self.heartbeat(nodes).saturating_mul(MISSED_BEATS)
     }
 
     fn down_after(&self, nodes: usize) -> Duration {
         self.down_after.max(self.unknown_after(nodes).saturating_add(self.heartbeat(nodes)))
     }
+}
 
-    /// How many nodes may become unresponsive together and still be considered dead.
-    fn max_plausible_failures(&self, alive: usize) -> usize {
-        let share = alive.saturating_mul(usize::try_from(self.mass_failure_percent).unwrap_or(100)) / 100;
-        share.max(usize::try_from(self.mass_failure_nodes).unwrap_or(usize::MAX))
-    }
+/// How many nodes may become unresponsive together and still be considered dead.
+fn max_plausible_failures(alive: usize) -> usize {
+    (alive * MASS_FAILURE_PERCENT / 100).max(MASS_FAILURE_NODES)
 }
 
 /// What the leader knows about one node.
@@ -132,16 +126,24 @@ struct TrackedNode {
     believed: Liveness,
 }
 
+impl TrackedNode {
+    /// A node that was already Down when this leader took over is not a recent failure.
+    fn is_recent_failure(&self, now: Duration) -> bool {
+        now.saturating_sub(self.unknown_at) < MASS_FAILURE_WINDOW && self.unknown_at < self.down_at
+    }
+}
+
 /// The failure detector. Each leader epoch starts with a new one.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct FailureDetector {
     config: LivenessConfig,
     nodes: BTreeMap<NodeId, TrackedNode>,
     held: BTreeSet<NodeId>,
     /// Nodes whose agent is connected but whose container engine is unresponsive. They are treated as missing
     /// heartbeats, with a distinct reason.
-    silent_engines: BTreeSet<NodeId>,
-    rejections: BTreeMap<NodeId, rejection::AgentRejection>,
+    pub silent_engines: BTreeSet<NodeId>,
+    /// Nodes whose agents were rejected since their last heartbeat.
+    pub rejections: BTreeMap<NodeId, rejection::AgentRejection>,
     reports: WitnessReports,
 }
 
@@ -150,18 +152,8 @@ pub struct FailureDetector {
 pub struct LivenessEvaluation {
     /// Only verdicts that differ from the state.
     pub verdicts: Vec<LivenessChange>,
-    /// When the next timeout expires. The reports of witnesses can take effect sooner.
-    pub wake_at: Option<Duration>,
     /// The overdue nodes that stay `Unknown` instead of being marked down, because too many have failed together.
     pub held: Vec<NodeId>,
-}
-
-impl LivenessEvaluation {
-    /// Whether the circuit breaker is engaged.
-    #[must_use]
-    pub fn is_mass_failure(&self) -> bool {
-        !self.held.is_empty()
-    }
 }
 
 impl FailureDetector {
@@ -171,28 +163,19 @@ impl FailureDetector {
         let known: Vec<_> = known.into_iter().collect();
         let (unknown_after, down_after) = (config.unknown_after(known.len()), config.down_after(known.len()));
         let (grace, rest) = (config.grace(known.len()), down_after.saturating_sub(unknown_after));
-        let nodes = known
-            .into_iter()
-            .map(|node| {
-                let (unknown_at, down_at) = match node.liveness {
-                    Liveness::Ready => (now + grace.saturating_sub(rest), now + grace),
-                    Liveness::Unknown => (now, now + grace),
-                    Liveness::Down => (now, now),
-                };
-                let believed = node.liveness;
-                (
-                    node.id,
-                    TrackedNode { due_at: now, is_confirmed_dead: false, unknown_at, down_at, believed },
-                )
-            })
-            .collect();
+        let track = |node: &Node| {
+            let (unknown_at, down_at) = match node.liveness {
+                Liveness::Ready => (now + grace.saturating_sub(rest), now + grace),
+                Liveness::Unknown => (now, now + grace),
+                Liveness::Down => (now, now),
+            };
+            let believed = node.liveness;
+            TrackedNode { due_at: now, is_confirmed_dead: false, unknown_at, down_at, believed }
+        };
         Self {
             config,
-            nodes,
-            held: BTreeSet::new(),
-            silent_engines: BTreeSet::new(),
-            rejections: BTreeMap::new(),
-            reports: WitnessReports::default(),
+            nodes: known.into_iter().map(|node| (node.id, track(node))).collect(),
+            ..Self::default()
         }
     }
 
@@ -213,22 +196,9 @@ impl FailureDetector {
     /// Replaces the machines that `witness` reports as silent.
     pub fn record_silent_machines(&mut self, witness: NodeId, silent: Vec<NodeId>, now: Duration) {
         if self.config.uses_witnesses {
-            self.reports.record(
-                witness,
-                silent,
-                now + self.config.heartbeat(self.nodes.len()) + TOLERATED_DELAY,
-            );
+            let expires_at = now + self.config.heartbeat(self.nodes.len()) + TOLERATED_DELAY;
+            self.reports.record(witness, silent, expires_at);
         }
-    }
-
-    /// Sets the nodes whose container engine is unresponsive. Their heartbeats are not reported while this lasts.
-    pub fn set_unresponsive_engines(&mut self, nodes: BTreeSet<NodeId>) {
-        self.silent_engines = nodes;
-    }
-
-    /// Sets the nodes whose agents were rejected since their last heartbeat.
-    pub fn set_rejections(&mut self, rejections: BTreeMap<NodeId, rejection::AgentRejection>) {
-        self.rejections = rejections;
     }
 
     /// Evaluates all nodes against the heartbeats received so far. Nodes that joined since the last call count as
@@ -238,7 +208,7 @@ impl FailureDetector {
         self.confirm_deaths(state, now);
         self.detect_mass_failure(state, now);
         let mut judgement =
-            LivenessEvaluation { held: self.held.iter().copied().collect(), ..LivenessEvaluation::default() };
+            LivenessEvaluation { verdicts: Vec::new(), held: self.held.iter().copied().collect() };
         for ((id, watched), node) in self.nodes.iter().zip(state.nodes()) {
             let (liveness, reason) = match (self.conclude(node, *watched, now), self.rejections.get(id)) {
                 ((verdict, _), Some(rejection)) if verdict != Liveness::Ready => {
@@ -251,9 +221,6 @@ impl FailureDetector {
                 let drawn_from = node.modified_revision;
                 judgement.verdicts.push(LivenessChange { node: *id, liveness, reason, drawn_from });
             }
-            let turns = [watched.unknown_at, watched.down_at, self.forgotten_at(*watched)];
-            let next = turns.into_iter().filter(|at| *at > now).min();
-            judgement.wake_at = judgement.wake_at.into_iter().chain(next).min();
         }
         judgement
     }
@@ -287,12 +254,12 @@ impl FailureDetector {
         }
         let (mut alive, mut failing) = (0, 0);
         for (id, watched) in &self.nodes {
-            if watched.believed != Liveness::Down || self.is_recent_failure(watched, now) {
+            if watched.believed != Liveness::Down || watched.is_recent_failure(now) {
                 alive += 1;
                 failing += usize::from(watched.due_at <= now || confirmed.contains(id));
             }
         }
-        if failing > self.config.max_plausible_failures(alive) {
+        if failing > max_plausible_failures(alive) {
             return;
         }
         for id in confirmed {
@@ -305,25 +272,16 @@ impl FailureDetector {
         }
     }
 
-    /// A node that was already Down when this leader took over is not a recent failure.
-    fn is_recent_failure(&self, watched: &TrackedNode, now: Duration) -> bool {
-        now.saturating_sub(watched.unknown_at) < self.config.mass_failure_window
-            && watched.unknown_at < watched.down_at
-    }
-
     /// Holds nodes that become unresponsive together, and releases them when only a few remain.
     fn detect_mass_failure(&mut self, state: &ClusterState, now: Duration) {
         let given_up = |id: &NodeId| state.node(*id).is_some_and(|node| node.liveness == Liveness::Down);
         let silent: Vec<_> = self.nodes.iter().filter(|(_, watched)| watched.unknown_at <= now).collect();
-        let fresh: BTreeSet<NodeId> = silent
-            .iter()
-            .filter(|(_, watched)| self.is_recent_failure(watched, now))
-            .map(|(id, _)| **id)
-            .collect();
+        let recent = silent.iter().filter(|(_, watched)| watched.is_recent_failure(now));
+        let fresh: BTreeSet<NodeId> = recent.map(|(id, _)| **id).collect();
         // Nodes that have been Down for a long time do not count as nodes that can fail now.
         let dead = silent.iter().filter(|(id, _)| given_up(id) && !fresh.contains(*id)).count();
         let alive = self.nodes.len() - dead;
-        let believable = self.config.max_plausible_failures(alive);
+        let believable = max_plausible_failures(alive);
         let due = silent.iter().filter(|(id, watched)| watched.down_at <= now && !given_up(id));
         let due: BTreeSet<NodeId> = due.map(|(id, _)| **id).collect();
         let together = fresh.union(&self.held).count();
@@ -342,15 +300,6 @@ impl FailureDetector {
             if let Some(watched) = self.nodes.get_mut(&id) {
                 watched.down_at = watched.down_at.max(wait_until);
             }
-        }
-    }
-
-    /// When this node's failure no longer counts as recent. Only relevant while the circuit breaker is engaged.
-    fn forgotten_at(&self, watched: TrackedNode) -> Duration {
-        if self.held.is_empty() {
-            watched.down_at
-        } else {
-            watched.unknown_at + self.config.mass_failure_window
         }
     }
 

@@ -101,15 +101,6 @@ fn missed_heartbeats_lead_to_unknown_then_down_until_one_arrives() {
 }
 
 #[test]
-fn wake_time_is_the_next_possible_liveness_change() {
-    let mut leader = TestLeader::new(2);
-    assert_eq!(leader.judge(s(0)).wake_at, Some(s(6)));
-    leader.liveness.record_heartbeat(leader.cluster.node("n1"), s(5));
-    assert_eq!(leader.judge(s(6)).wake_at, Some(s(10)));
-    assert_eq!(leader.judge(s(10)).wake_at, Some(s(11)));
-}
-
-#[test]
 fn new_leader_grants_ready_and_unknown_nodes_a_grace_period() {
     let mut leader = TestLeader::new(4);
     let [unknown, down] = ["n3", "n4"].map(|name| leader.cluster.node(name));
@@ -169,7 +160,7 @@ fn circuit_breaker_holds_nodes_at_unknown_after_a_mass_failure() {
         let heard: Vec<_> = names.iter().map(String::as_str).collect();
         let judgement = leader.run(&heard, 1, 300);
         assert_eq!(leader.picture(), then);
-        assert_eq!(judgement.is_mass_failure(), then.contains('U'));
+        assert_eq!(!judgement.held.is_empty(), then.contains('U'));
     }
 }
 
@@ -195,7 +186,7 @@ fn circuit_breaker_is_released_when_enough_nodes_return() {
     assert_eq!(leader.picture(), "RRUUUU");
     let judgement = leader.run(&["n1", "n2", "n3", "n4"], 111, 115);
     assert_eq!(leader.picture(), "RRRRUU", "the last ones may be on their way");
-    assert!(!judgement.is_mass_failure());
+    assert!(judgement.held.is_empty());
     leader.run(&["n1", "n2", "n3", "n4"], 116, 122);
     assert_eq!(leader.picture(), "RRRRDD", "few enough to be believed");
 }
@@ -330,14 +321,14 @@ fn long_dead_nodes_do_not_raise_the_circuit_breaker_threshold() {
 fn node_with_a_hung_engine_is_marked_down() {
     let mut leader = TestLeader::new(3);
     let node = leader.cluster.node("n3");
-    leader.liveness.set_unresponsive_engines([node].into());
+    leader.liveness.silent_engines = [node].into();
     for (until, then) in [(5, "RRR"), (6, "RRU"), (10, "RRD")] {
         leader.run(&["n1", "n2"], until, until);
         assert_eq!(leader.picture(), then, "at {until} s");
     }
     let reason = &leader.cluster.state.node(node).unwrap().liveness_reason;
     assert_eq!(reason, "the container engine is not responding");
-    leader.liveness.set_unresponsive_engines(BTreeSet::new());
+    leader.liveness.silent_engines = BTreeSet::new();
     leader.run(&["n1", "n2", "n3"], 12, 12);
     assert_eq!(leader.picture(), "RRR");
 }
@@ -346,7 +337,7 @@ fn node_with_a_hung_engine_is_marked_down() {
 fn held_node_keeps_its_engine_as_the_reason() {
     let mut leader = TestLeader::new(1);
     let node = leader.cluster.node("n1");
-    leader.liveness.set_unresponsive_engines([node].into());
+    leader.liveness.silent_engines = [node].into();
     assert_eq!(leader.run(&[], 0, 30).held, [node]);
     assert_eq!(leader.cluster.state.node(node).unwrap().liveness_reason, SILENT_ENGINE);
 }
