@@ -27,13 +27,17 @@ mod seal_guard;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, OptionFuture},
+    stream::FuturesUnordered,
+};
 use skein_agent_balancer::PortWarnings;
 use skein_agent_core::{
     AgentCheckpoint, ContainerCheck, EarlyResult, EngineVerdict, NodeState, ProbeResult, StartupCheck,
     UpdateOutcome,
 };
-use skein_common::ClusterId;
+use skein_common::{ClusterId, instance::assignment::AssignmentUpdate};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{self, Instant},
@@ -71,10 +75,7 @@ pub(crate) struct Worker {
     clock: Clock,
     state: NodeState,
     requests: mpsc::Receiver<WorkerRequest>,
-    /// The current leader connection.
-    connection: watch::Receiver<LeaderSessionStatus>,
-    /// The balancer's warnings about published ports.
-    warnings: watch::Receiver<PortWarnings>,
+    inputs: WorkerInputs,
     /// `None` until the cluster is known, because containers are selected by cluster and node.
     engine: Option<EngineDriver>,
     wake_at: Option<Instant>,
@@ -83,9 +84,6 @@ pub(crate) struct Worker {
     unanswered: Vec<(u64, oneshot::Sender<Result<(), JoinError>>)>,
     publisher: InstancePublisher,
     instance_log: InstanceLog,
-    files: MountedFiles,
-    puller: ImagePuller,
-    archive: Arc<LogArchive>,
     /// The config directories that assignments refer to; `None` = no assignments are known yet.
     kept: Option<BTreeSet<String>>,
     verdict: watch::Sender<EngineVerdict>,
@@ -99,6 +97,7 @@ pub(crate) struct WorkerInputs {
     pub(crate) puller: ImagePuller,
     pub(crate) archive: Arc<LogArchive>,
     pub(crate) connection: watch::Receiver<LeaderSessionStatus>,
+    /// The balancer's warnings about published ports.
     pub(crate) warnings: watch::Receiver<PortWarnings>,
 }
 
@@ -127,19 +126,6 @@ enum WorkerEvent {
 }
 
 impl EngineDriver {
-    fn new(
-        runtime: &Arc<dyn ContainerRuntime>,
-        owner: Owner,
-        files: MountedFiles,
-        puller: ImagePuller,
-        archive: Arc<LogArchive>,
-    ) -> Self {
-        let executor = Executor::new(Arc::clone(runtime), owner, files, puller, archive);
-        let watch = EngineWatch::new(executor.clone(), runtime.events(owner));
-        let prober = Prober::new(Arc::clone(runtime));
-        Self { executor, watch, steps: FuturesUnordered::new(), prober, tests: FuturesUnordered::new() }
-    }
-
     async fn next(engine: Option<&mut Self>) -> WorkerEvent {
         match engine {
             Some(engine) => tokio::select! {
@@ -159,27 +145,23 @@ impl Worker {
         runtime: Arc<dyn ContainerRuntime>,
         identity: PersistentIdentity,
         checkpoint: Option<AgentCheckpoint>,
-        WorkerInputs { files, puller, archive, connection, warnings }: WorkerInputs,
+        inputs: WorkerInputs,
     ) -> (Self, WorkerHandle) {
         let clock = Clock::start();
         let knows = checkpoint.is_some() || identity.cluster.is_none();
         let mut state = NodeState::restore(checkpoint.unwrap_or_default(), clock.now());
-        state.set_disconnected(connection.borrow().leader.is_none());
+        state.set_disconnected(inputs.connection.borrow().leader.is_none());
         let (requests, received) = mpsc::channel(REQUESTS);
         let mut worker = Self {
             engine: None,
             clock,
             requests: received,
-            connection,
-            warnings,
+            inputs,
             wake_at: None,
             checkpoints: CheckpointWriter::new(identity.folder()),
             unanswered: Vec::new(),
-            publisher: InstancePublisher::new(),
+            publisher: InstancePublisher::default(),
             instance_log: InstanceLog::default(),
-            files,
-            puller,
-            archive,
             kept: None,
             verdict: watch::Sender::default(),
             term: watch::Sender::new(state.assignments().term()),
@@ -197,13 +179,13 @@ impl Worker {
         let handle = WorkerHandle {
             node: worker.identity.node,
             requests,
-            holdings: worker.publisher.holdings(),
-            running: worker.publisher.running(),
-            addresses: worker.publisher.addresses(),
+            holdings: worker.publisher.holdings.subscribe(),
+            running: worker.publisher.running.subscribe(),
+            addresses: worker.publisher.addresses.subscribe(),
             verdict: worker.verdict.subscribe(),
             term: worker.term.subscribe(),
             cluster: worker.cluster.subscribe(),
-            host_ports: worker.publisher.host_ports(),
+            host_ports: worker.publisher.host_ports.subscribe(),
         };
         (worker, handle)
     }
@@ -228,43 +210,43 @@ impl Worker {
 
     /// Returns the next input. Cancel safe.
     async fn next(&mut self) -> WorkerEvent {
-        let checkpoint_at = self.checkpoints.wake_at();
-        let wake_at =
-            self.wake_at.map_or(checkpoint_at, |at| Some(checkpoint_at.map_or(at, |other| at.min(other))));
-        let timer = async {
-            match wake_at {
-                Some(at) => time::sleep_until(at).await,
-                None => std::future::pending().await,
-            }
-        };
+        let wake_at = self.wake_at.into_iter().chain(self.checkpoints.wake_at()).min();
+        let timer = OptionFuture::from(wake_at.map(time::sleep_until));
         tokio::select! {
             biased;
             request = self.requests.recv(), if !self.requests.is_closed() => WorkerEvent::Request(request),
             input = EngineDriver::next(self.engine.as_mut()) => input,
             () = self.checkpoints.written() => WorkerEvent::Written,
-            Ok(()) = self.connection.changed() => WorkerEvent::Connected,
-            Ok(()) = self.warnings.changed() => WorkerEvent::Warned,
-            () = timer => WorkerEvent::Timer,
+            Ok(()) = self.inputs.connection.changed() => WorkerEvent::Connected,
+            Ok(()) = self.inputs.warnings.changed() => WorkerEvent::Warned,
+            Some(()) = timer => WorkerEvent::Timer,
         }
     }
 
     fn handle_input(&mut self, input: WorkerEvent) {
         match input {
             WorkerEvent::Step(done) => self.finish(done),
-            WorkerEvent::Sight(sight) => self.apply_observation(sight),
+            WorkerEvent::Sight(EngineObservation::Listed(look)) => self.listed(look),
+            WorkerEvent::Sight(EngineObservation::Back(look)) => {
+                self.state.engine_is_back();
+                self.listed(look);
+            }
+            WorkerEvent::Sight(EngineObservation::Glanced(glance)) => self.state.observe_container(glance),
             WorkerEvent::Probed(result) => self.state.probed(result, self.clock.now()),
             WorkerEvent::CheckedEarly(result) => self.state.checked_early(result, self.clock.now()),
             WorkerEvent::CheckedStartup(check, result) => {
                 self.state.checked_startup(&check, result, self.clock.now());
             }
-            WorkerEvent::Request(Some(request)) => self.handle_request(request),
+            WorkerEvent::Request(Some(request)) => request(self),
             // `reconcile_and_publish` handles these.
-            WorkerEvent::Request(None) | WorkerEvent::Written => {}
+            WorkerEvent::Request(None)
+            | WorkerEvent::Sight(EngineObservation::Nothing)
+            | WorkerEvent::Written => {}
             WorkerEvent::Connected => {
-                let is_alone = self.connection.borrow_and_update().leader.is_none();
+                let is_alone = self.inputs.connection.borrow_and_update().leader.is_none();
                 self.state.set_disconnected(is_alone);
             }
-            WorkerEvent::Warned => self.state.set_warnings(self.warnings.borrow_and_update().clone()),
+            WorkerEvent::Warned => self.state.set_warnings(self.inputs.warnings.borrow_and_update().clone()),
             WorkerEvent::Timer => self.wake_at = None,
         }
     }
@@ -277,18 +259,6 @@ impl Worker {
         self.state.finish(done.finished, now);
     }
 
-    fn apply_observation(&mut self, sight: EngineObservation) {
-        match sight {
-            EngineObservation::Listed(look) => self.listed(look),
-            EngineObservation::Back(look) => {
-                self.state.engine_is_back();
-                self.listed(look);
-            }
-            EngineObservation::Glanced(glance) => self.state.observe_container(glance),
-            EngineObservation::Nothing => {}
-        }
-    }
-
     fn listed(&mut self, look: skein_agent_core::ContainerList) {
         self.state.observe_containers(look);
         if !self.publisher.is_complete() {
@@ -297,59 +267,17 @@ impl Worker {
         }
     }
 
-    fn handle_request(&mut self, request: WorkerRequest) {
-        match request {
-            WorkerRequest::Join { cluster, term, reply } => match self.join(cluster, term) {
-                Ok(version) => self.unanswered.push((version, reply)),
-                Err(error) => drop(reply.send(Err(error))),
-            },
-            WorkerRequest::Assign { update, reply } => {
-                let verdict = self.state.assign(update);
-                if verdict == UpdateOutcome::Accepted {
-                    self.checkpoints.mark_dirty();
-                    self.publisher.assigned();
-                    if let Some(engine) = &self.engine {
-                        engine.executor.set_assignments(self.state.assignments());
-                    }
-                    self.remove_unused_files();
-                }
-                let _gone = reply.send(verdict);
+    fn assign(&mut self, update: AssignmentUpdate) -> UpdateOutcome {
+        let verdict = self.state.assign(update);
+        if verdict == UpdateOutcome::Accepted {
+            self.checkpoints.mark_dirty();
+            self.publisher.assigned();
+            if let Some(engine) = &self.engine {
+                engine.executor.set_assignments(self.state.assignments());
             }
-            WorkerRequest::Containers { instance, reply } => {
-                let containers = self.state.containers(instance).iter().rev();
-                let _gone = reply.send(containers.map(|container| container.id.clone()).collect());
-            }
-            WorkerRequest::Attached { instance, reply } => {
-                let _ = reply
-                    .send(self.engine.as_ref().is_some_and(|engine| engine.executor.gate().open(instance)));
-            }
-            WorkerRequest::Ports { checked, problem, listening, reply } => {
-                let now = self.clock.now();
-                self.state.set_closed_route(checked.instance, &checked.container, problem, now);
-                self.state.set_listening(checked.instance, &checked.container, &listening, now);
-                let _gone = reply.send(());
-            }
-            WorkerRequest::MemoryKill { victim, kill, reply } => {
-                self.state.record_memory_kill(victim.instance, &victim.container, kill, self.clock.now());
-                let _gone = reply.send(());
-            }
-            WorkerRequest::Listens(instance) => self.state.mark_server(instance, self.clock.now()),
-            WorkerRequest::ShutDown => self.state.shut_down(self.clock.now()),
-            WorkerRequest::Removed => {
-                tracing::info!("stopping all containers of this removed node");
-                self.state.note_removal();
-                self.checkpoints.mark_dirty();
-                self.checkpoints.request_immediate_write();
-            }
-            WorkerRequest::Drains { instances, news } => {
-                instances
-                    .into_iter()
-                    .for_each(|instance| self.state.note_drain(instance, news, self.clock.now()));
-            }
-            WorkerRequest::Assignments { reply } => {
-                let _gone = reply.send(self.state.assignments().iter().cloned().collect());
-            }
+            self.remove_unused_files();
         }
+        verdict
     }
 
     /// Removes the configs and secrets that no assignment refers to.
@@ -362,7 +290,7 @@ impl Worker {
             }));
         }
         if self.kept.as_ref() != Some(&homes) {
-            self.files.keep_only(homes.clone());
+            self.inputs.files.keep_only(homes.clone());
             self.kept = Some(homes);
         }
     }
@@ -395,15 +323,13 @@ impl Worker {
     fn watch_engine(&mut self) {
         if let (None, Some(cluster)) = (&self.engine, self.identity.cluster) {
             let owner = Owner { cluster, node: self.identity.node };
-            let engine = EngineDriver::new(
-                &self.runtime,
-                owner,
-                self.files.clone(),
-                self.puller.clone(),
-                Arc::clone(&self.archive),
-            );
-            engine.executor.remember(self.state.assignments());
-            self.engine = Some(engine);
+            let (runtime, WorkerInputs { files, puller, archive, .. }) = (&self.runtime, &self.inputs);
+            let executor =
+                Executor::new(Arc::clone(runtime), owner, files.clone(), puller.clone(), Arc::clone(archive));
+            executor.remember(self.state.assignments());
+            let watch = EngineWatch::new(executor.clone(), runtime.events(owner));
+            let (prober, (steps, tests)) = (Prober::new(Arc::clone(runtime)), Default::default());
+            self.engine = Some(EngineDriver { executor, watch, steps, prober, tests });
         }
     }
 

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{
     FutureExt, StreamExt,
-    future::BoxFuture,
+    future::{BoxFuture, OptionFuture},
     stream::{BoxStream, FuturesUnordered},
 };
 use skein_agent_core::{ContainerCheck, ContainerList, RuntimeError};
@@ -68,7 +68,7 @@ impl EngineWatch {
         tokio::select! {
             Some((container, glance)) = self.glances.next() => self.finish_inspection(&container, glance),
             Some(event) = self.events.next() => self.handle_event(event),
-            listed = await_or_pending(&mut self.listing) => self.listed(listed),
+            Some(listed) = OptionFuture::from(self.listing.as_mut()) => self.listed(listed),
             () = time::sleep_until(self.list_at), if self.listing.is_none() => {
                 self.list();
                 EngineObservation::Nothing
@@ -157,13 +157,5 @@ impl EngineWatch {
                 EngineObservation::Nothing
             }
         }
-    }
-}
-
-/// Awaits the future, or waits forever if there is none.
-async fn await_or_pending<T>(future: &mut Option<BoxFuture<'static, T>>) -> T {
-    match future {
-        Some(future) => future.await,
-        None => std::future::pending().await,
     }
 }

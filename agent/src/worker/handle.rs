@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, io, sync::Arc};
 
 use skein_agent_core::{
-    EngineVerdict, HeldInstances, UpdateOutcome, memory_shortage::MemoryKill, shutdown::DrainNews,
+    EngineVerdict, HeldInstances, SeenContainer, UpdateOutcome, memory_shortage::MemoryKill,
+    shutdown::DrainNews,
 };
 use skein_agent_network::HostPorts;
 use skein_common::{
@@ -12,6 +13,7 @@ use skein_common::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::Worker;
 use crate::{network::local_containers::LocalContainers, usage::RunningContainer};
 
 /// Why the agent rejects a leader.
@@ -29,47 +31,8 @@ pub enum JoinError {
     Ending,
 }
 
-#[derive(Debug)]
-pub(super) enum WorkerRequest {
-    Join {
-        cluster: ClusterId,
-        term: u64,
-        reply: oneshot::Sender<Result<(), JoinError>>,
-    },
-    Assign {
-        update: AssignmentUpdate,
-        reply: oneshot::Sender<UpdateOutcome>,
-    },
-    Containers {
-        instance: InstanceId,
-        reply: oneshot::Sender<Vec<String>>,
-    },
-    Attached {
-        instance: InstanceId,
-        reply: oneshot::Sender<bool>,
-    },
-    Ports {
-        checked: RunningContainer,
-        problem: Option<String>,
-        listening: BTreeSet<u16>,
-        reply: oneshot::Sender<()>,
-    },
-    MemoryKill {
-        victim: RunningContainer,
-        kill: MemoryKill,
-        reply: oneshot::Sender<()>,
-    },
-    Assignments {
-        reply: oneshot::Sender<Vec<Arc<Assignment>>>,
-    },
-    Listens(InstanceId),
-    ShutDown,
-    Removed,
-    Drains {
-        instances: Vec<InstanceId>,
-        news: DrainNews,
-    },
-}
+/// Runs in the worker's task, between two reconciles.
+pub(super) type WorkerRequest = Box<dyn FnOnce(&mut Worker) + Send>;
 
 /// Access to the worker. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -91,24 +54,30 @@ impl WorkerHandle {
     /// # Errors
     /// [`JoinError`] if the agent must not follow this leader.
     pub async fn join(&self, cluster: ClusterId, term: u64) -> Result<(), JoinError> {
-        self.send_request(|reply| WorkerRequest::Join { cluster, term, reply })
-            .await
-            .unwrap_or(Err(JoinError::Ending))
+        let (reply, answer) = oneshot::channel();
+        self.tell(move |worker| match worker.join(cluster, term) {
+            Ok(version) => worker.unanswered.push((version, reply)),
+            Err(error) => drop(reply.send(Err(error))),
+        })
+        .await;
+        answer.await.unwrap_or(Err(JoinError::Ending))
     }
 
     /// Applies an update from the leader of this session; `None` = the agent is stopping.
     pub async fn assign(&self, update: AssignmentUpdate) -> Option<UpdateOutcome> {
-        self.send_request(|reply| WorkerRequest::Assign { update, reply }).await
+        self.ask(|worker| worker.assign(update)).await
     }
 
     /// Returns the engine's ids of an instance's containers, latest attempt first.
     pub async fn containers(&self, instance: InstanceId) -> Vec<String> {
-        self.send_request(|reply| WorkerRequest::Containers { instance, reply }).await.unwrap_or_default()
+        let ids = |all: &[SeenContainer]| all.iter().rev().map(|one| one.id.clone()).collect();
+        self.ask(move |worker| ids(worker.state.containers(instance))).await.unwrap_or_default()
     }
 
     /// Reports that a client has attached to an instance. Returns whether the instance was waiting for one.
     pub(crate) async fn attached(&self, instance: InstanceId) -> bool {
-        self.send_request(|reply| WorkerRequest::Attached { instance, reply }).await.unwrap_or_default()
+        self.ask(move |worker| Some(worker.engine.as_ref()?.executor.gate().open(instance))).await
+            == Some(Some(true))
     }
 
     pub(super) async fn report_ports(
@@ -117,48 +86,63 @@ impl WorkerHandle {
         problem: Option<String>,
         listening: BTreeSet<u16>,
     ) {
-        self.send_request(|reply| WorkerRequest::Ports {
-            checked: checked.clone(),
-            problem,
-            listening,
-            reply,
+        let RunningContainer { instance, container, .. } = checked.clone();
+        self.ask(move |Worker { state, clock, .. }| {
+            let now = clock.now();
+            state.set_closed_route(instance, &container, problem, now);
+            state.set_listening(instance, &container, &listening, now);
         })
         .await;
     }
 
     pub(super) async fn report_listener(&self, instance: InstanceId) {
-        let _gone = self.requests.send(WorkerRequest::Listens(instance)).await;
+        self.tell(move |worker| worker.state.mark_server(instance, worker.clock.now())).await;
     }
 
     /// Reports a kill for lack of memory.
     pub(crate) async fn record_memory_kill(&self, victim: &RunningContainer, kill: MemoryKill) {
-        self.send_request(|reply| WorkerRequest::MemoryKill { victim: victim.clone(), kill, reply }).await;
+        let RunningContainer { instance, container, .. } = victim.clone();
+        self.ask(move |it| it.state.record_memory_kill(instance, &container, kill, it.clock.now())).await;
     }
 
     /// Returns the agent's current assignments.
     pub async fn assignments(&self) -> Vec<Arc<Assignment>> {
-        self.send_request(|reply| WorkerRequest::Assignments { reply }).await.unwrap_or_default()
+        self.ask(|worker| worker.state.assignments().iter().cloned().collect()).await.unwrap_or_default()
     }
 
     /// Starts to stop all containers, because the machine is shutting down.
     pub(crate) async fn shut_down(&self) {
-        let _gone = self.requests.send(WorkerRequest::ShutDown).await;
+        self.tell(|worker| worker.state.shut_down(worker.clock.now())).await;
     }
 
     /// Stops all containers permanently, because the cluster has removed this node.
     pub(crate) async fn note_removal(&self) {
-        let _gone = self.requests.send(WorkerRequest::Removed).await;
+        self.tell(|worker| {
+            tracing::info!("stopping all containers of this removed node");
+            worker.state.note_removal();
+            worker.checkpoints.mark_dirty();
+            worker.checkpoints.request_immediate_write();
+        })
+        .await;
     }
 
     pub(crate) async fn note_drains(&self, instances: Vec<InstanceId>, news: DrainNews) {
         if !instances.is_empty() {
-            let _gone = self.requests.send(WorkerRequest::Drains { instances, news }).await;
+            self.tell(move |Worker { state, clock, .. }| {
+                instances.into_iter().for_each(|instance| state.note_drain(instance, news, clock.now()));
+            })
+            .await;
         }
     }
 
-    async fn send_request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> WorkerRequest) -> Option<T> {
+    /// Returns once the request is queued. A worker that has stopped drops it.
+    async fn tell(&self, request: impl FnOnce(&mut Worker) + Send + 'static) {
+        let _gone = self.requests.send(Box::new(request)).await;
+    }
+
+    async fn ask<T: Send + 'static>(&self, ask: impl FnOnce(&mut Worker) -> T + Send + 'static) -> Option<T> {
         let (reply, answer) = oneshot::channel();
-        self.requests.send(request(reply)).await.ok()?;
+        self.tell(move |worker| drop(reply.send(ask(worker)))).await;
         answer.await.ok()
     }
 

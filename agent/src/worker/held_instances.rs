@@ -19,49 +19,22 @@ use tokio::sync::watch;
 
 use crate::{network::local_containers::LocalContainers, usage::RunningContainer};
 
+#[derive(Default)]
 pub(super) struct InstancePublisher {
-    holdings: watch::Sender<HeldInstances>,
-    running: watch::Sender<Arc<[RunningContainer]>>,
-    addresses: watch::Sender<Arc<LocalContainers>>,
+    pub(super) holdings: watch::Sender<HeldInstances>,
+    pub(super) running: watch::Sender<Arc<[RunningContainer]>>,
+    pub(super) addresses: watch::Sender<Arc<LocalContainers>>,
     /// Instances whose reports wait until this version of the checkpoint is on disk.
     held: BTreeMap<InstanceId, u64>,
     assigned: bool,
-    host_ports: watch::Sender<HostPorts>,
+    pub(super) host_ports: watch::Sender<HostPorts>,
 }
 
 impl InstancePublisher {
-    pub(super) fn new() -> Self {
-        let running: Arc<[RunningContainer]> = Arc::from([]);
-        Self {
-            holdings: watch::Sender::new(HeldInstances::default()),
-            running: watch::Sender::new(running),
-            addresses: watch::Sender::new(Arc::default()),
-            held: BTreeMap::new(),
-            assigned: false,
-            host_ports: watch::Sender::default(),
-        }
-    }
-
-    pub(super) fn holdings(&self) -> watch::Receiver<HeldInstances> {
-        self.holdings.subscribe()
-    }
-
-    pub(super) fn running(&self) -> watch::Receiver<Arc<[RunningContainer]>> {
-        self.running.subscribe()
-    }
-
-    pub(super) fn addresses(&self) -> watch::Receiver<Arc<LocalContainers>> {
-        self.addresses.subscribe()
-    }
-
     /// Publishes the addresses of running containers, whether or not the containers have been reported.
     pub(super) fn publish_addresses(&self, state: &NodeState) {
         let addresses = LocalContainers::of(state);
         self.addresses.send_if_modified(|known| std::mem::replace(known, Arc::new(addresses)) != *known);
-    }
-
-    pub(super) fn host_ports(&self) -> watch::Receiver<HostPorts> {
-        self.host_ports.subscribe()
     }
 
     /// Publishes the host-mode ports of routed instances. A stopping instance keeps a port until its container exits.
@@ -104,14 +77,8 @@ impl InstancePublisher {
 
     /// Publishes what changed, and what was held back and is on disk now.
     pub(super) fn publish(&mut self, state: &NodeState, changed: &[InstanceId], durable: u64) {
-        let mut due: Vec<InstanceId> = Vec::new();
-        self.held.retain(|id, version| {
-            let waits = *version > durable;
-            if !waits {
-                due.push(*id);
-            }
-            waits
-        });
+        let released = self.held.extract_if(.., |_, version| *version <= durable);
+        let mut due = Vec::from_iter(released.map(|(id, _)| id));
         due.extend(changed.iter().filter(|id| !self.held.contains_key(id)));
         let assigned = std::mem::take(&mut self.assigned);
         if due.is_empty() && !assigned {
@@ -182,13 +149,9 @@ fn is_later_attempt(told: Option<&ReportedStatus>, now: Option<&ReportedStatus>)
 }
 
 fn is_end(news: Option<&ReportedStatus>) -> bool {
-    match news {
-        Some(ReportedStatus::Observed(observed)) => {
-            matches!(
-                observed.progress.phase,
-                InstancePhase::Stopped | InstancePhase::Failed | InstancePhase::Rejected
-            )
-        }
-        Some(ReportedStatus::Gone) | None => true,
-    }
+    let Some(ReportedStatus::Observed(observed)) = news else { return true };
+    matches!(
+        observed.progress.phase,
+        InstancePhase::Stopped | InstancePhase::Failed | InstancePhase::Rejected
+    )
 }

@@ -403,11 +403,11 @@ fn new_attempt_is_reported_only_after_it_is_persisted() {
         only: None,
         containers: Vec::new(),
     });
-    let mut publisher = InstancePublisher::new();
+    let mut publisher = InstancePublisher::default();
     let plan = state.reconcile(clock.now());
     assert!(!publisher.hold_back(&state, &plan.changed, 1), "the first attempt waits for no disk");
     publisher.publish(&state, &plan.changed, 0);
-    let told = |publisher: &InstancePublisher| progress(&publisher.holdings().borrow(), 1);
+    let told = |publisher: &InstancePublisher| progress(&publisher.holdings.borrow(), 1);
     assert_eq!(told(&publisher), Some((1, InstancePhase::Assigned)));
 
     let action = plan.actions[0].clone();
