@@ -40,7 +40,8 @@ use skein_proto::{
     v1::{self, agent_service_client::AgentServiceClient, volume_task::Task},
 };
 use skein_volumes_protocol::{
-    Backup, BackupRetentionRules, BackupScope, RepositoryOperation, TransferProgress, relay::RelayAccess,
+    Backup, BackupRetentionRules, BackupScope, RepositoryConfig, RepositoryOperation, TransferProgress,
+    relay::RelayAccess,
 };
 use tokio::{
     sync::{OnceCell, mpsc, watch},
@@ -120,12 +121,13 @@ struct LeaderLink<'a> {
     incoming: mpsc::Receiver<v1::ServeVolumeTaskResponse>,
 }
 
-/// The state that all volume tasks share, and the paths that came with one task.
+/// The state that all volume tasks share, and the paths and the progress of one task.
 #[derive(Clone)]
 struct VolumeTaskContext {
     homes: Vec<v1::HomeVolume>,
     /// See [`v1::VolumeTask::replicated_paths`].
     replicated_paths: HashMap<String, String>,
+    progress: watch::Sender<TransferProgress>,
     runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     id: NodeId,
@@ -163,6 +165,7 @@ impl VolumeTaskServer {
             data_dir,
             homes: Vec::new(),
             replicated_paths: HashMap::new(),
+            progress: watch::Sender::default(),
             queues: Arc::new(TaskQueues::new()),
             paused: Arc::new(paused),
             overruns: Arc::default(),
@@ -253,7 +256,7 @@ async fn run(
         }
     };
     tokio::select! {
-        done = Box::pin(perform(node, task, access, &mut link, &progress)) => Some(done),
+        done = Box::pin(perform(node, task, access, &mut link, progress.clone())) => Some(done),
         () = report(&progress, messages) => None,
         () = closed => None,
     }
@@ -281,77 +284,66 @@ async fn perform(
     task: v1::VolumeTask,
     relay: Option<RelayAccess>,
     leader: &mut LeaderLink<'_>,
-    progress: &watch::Sender<TransferProgress>,
+    progress: watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
     const UNKNOWN: &str = "the master requested a task that this agent does not support: upgrade the agent";
     let v1::VolumeTask { repository, task, homes, replicated_paths } = task;
     let homes = home_volumes::resolve(homes).await?;
-    let node = &Arc::new(VolumeTaskContext { homes, replicated_paths, ..VolumeTaskContext::clone(node) });
+    let node =
+        &Arc::new(VolumeTaskContext { homes, replicated_paths, progress, ..VolumeTaskContext::clone(node) });
     let task = task.ok_or_else(|| UNKNOWN.to_owned())?;
     let repository = match repository {
         Some(repository) => process::repository(repository, relay)?,
-        None if !uses_repository(&task) => process::no_repository(),
+        None if !uses_repository(&task) => RepositoryConfig::default(),
         None => return Err("the task does not specify a repository".to_owned().into()),
     };
     let permit = node.queues.wait(&task).await;
-    let work = match task {
-        Task::Open(v1::OpenVolumeRepository {}) => return Ok(open::open(node, repository, progress).await?),
+    let backups = match task {
+        Task::Open(v1::OpenVolumeRepository {}) => open::open(node, repository).await.map(|()| Vec::new())?,
         Task::Verify(v1::VerifyVolumeBackups { scope, sample_bytes }) => {
-            RepositoryOperation::Verify { scope: node.scope(scope)?, sample_bytes }
+            node.run(repository, RepositoryOperation::Verify { scope: node.scope(scope)?, sample_bytes })
+                .await?
         }
-        Task::BackUp(task) => {
-            return Ok(backup::back_up(node, repository, task, permit, leader, progress).await?);
-        }
+        Task::BackUp(task) => return Ok(backup::back_up(node, repository, task, permit, leader).await?),
         Task::Restore(task) if task.load.is_some() => {
-            return Ok(result_with_backups(
-                load::load(node, repository, task, permit.clone(), progress).await?,
-            ));
+            load::load(node, repository, task, permit.clone()).await?
         }
         Task::Restore(task) if task.only_missing => {
-            return Ok(result_with_backups(
-                missing_path::restore(node, repository, task, permit, progress).await?,
-            ));
+            missing_path::restore(node, repository, task, permit).await?
         }
         Task::Restore(task) => {
             let RestoreJournal { backups, moved_aside, .. } =
-                restore::restore(node, repository, task, permit, progress).await?;
+                restore::restore(node, repository, task, permit).await?;
             return Ok(v1::VolumeTaskResult { moved_aside, ..result_with_backups(backups) });
         }
-        Task::SaveCopy(task) => {
-            return Ok(result_with_backups(copy::save(node, repository, task, progress).await?));
-        }
+        Task::SaveCopy(task) => copy::save(node, repository, task).await?,
         Task::RestoreCopy(task) if node.home(&task.volume).is_some() => {
             let task = copy::return_home(node, task)?;
-            Box::pin(restore::restore(node, repository, task, permit, progress)).await?;
-            return Ok(v1::VolumeTaskResult::default());
+            Box::pin(restore::restore(node, repository, task, permit)).await.map(|_| Vec::new())?
         }
-        Task::RestoreCopy(task) => {
-            copy::restore(node, repository, task, progress).await?;
-            return Ok(v1::VolumeTaskResult::default());
-        }
-        Task::SendVolumes(task) => return Ok(moves::send(node, task, leader, progress).await?),
-        Task::ReceiveVolumes(task) => return moves::receive(node, task, permit, leader, progress).await,
+        Task::RestoreCopy(task) => copy::restore(node, repository, task).await.map(|()| Vec::new())?,
+        Task::SendVolumes(task) => return Ok(moves::send(node, task, leader).await?),
+        Task::ReceiveVolumes(task) => return moves::receive(node, task, permit, leader).await,
         Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id }) => {
-            RepositoryOperation::DeleteCopy { backup: backup_id }
+            node.run(repository, RepositoryOperation::DeleteCopy { backup: backup_id }).await?
         }
         Task::ListVolumes(v1::ListNodeVolumes { name, adopted, omit_sizes }) => {
             let volumes = volumes::list(node, &name, &adopted, omit_sizes).await?;
             return Ok(v1::VolumeTaskResult { volumes, ..Default::default() });
         }
         Task::RemoveVolume(v1::RemoveNodeVolume { name, adopted }) => {
-            volumes::remove(node, &name, adopted).await?;
-            return Ok(v1::VolumeTaskResult::default());
+            volumes::remove(node, &name, adopted).await.map(|()| Vec::new())?
         }
-        Task::CheckSpace(task) => room::operation(node, task).await?,
+        Task::CheckSpace(task) => node.run(repository, room::operation(node, task).await?).await?,
         Task::Survey(task) => return Ok(survey::survey(node, task).await?),
         Task::ListBackups(v1::ListVolumeBackups { service, slot }) => {
-            RepositoryOperation::List { service: Some(service).filter(|name| !name.is_empty()), slot }
+            let service = Some(service).filter(|name| !name.is_empty());
+            node.run(repository, RepositoryOperation::List { service, slot }).await?
         }
-        Task::Upload(task) => Box::pin(upload::prepare(node, task, progress)).await?,
-        Task::Prune(task) => prune_operation(node, task)?,
+        Task::Upload(task) => node.run(repository, Box::pin(upload::prepare(node, task)).await?).await?,
+        Task::Prune(task) => node.run(repository, prune_operation(node, task)?).await?,
     };
-    let (_input, mut output) = process::start(&node.program, repository, work).await?;
-    Ok(result_with_backups(output.finish(progress).await?))
+    Ok(result_with_backups(backups))
 }
 
 const fn uses_repository(task: &Task) -> bool {
@@ -363,8 +355,9 @@ fn prune_operation(
     node: &VolumeTaskContext,
     task: v1::PruneVolumeBackups,
 ) -> Result<RepositoryOperation, TaskFailure> {
+    let (service, scope) = (task.service, node.scope(task.scope)?);
     if task.forget {
-        return Ok(RepositoryOperation::Forget { service: task.service, scope: node.scope(task.scope)? });
+        return Ok(RepositoryOperation::Forget { service, scope });
     }
     let keep = BackupRetentionRules {
         last: task.keep_last,
@@ -372,12 +365,7 @@ fn prune_operation(
         weekly: task.keep_weekly,
         monthly: task.keep_monthly,
     };
-    Ok(RepositoryOperation::Prune {
-        service: task.service,
-        keep,
-        scope: node.scope(task.scope)?,
-        protected: task.protected_ids,
-    })
+    Ok(RepositoryOperation::Prune { service, keep, scope, protected: task.protected_ids })
 }
 
 fn result_with_backups(backups: Vec<Backup>) -> v1::VolumeTaskResult {

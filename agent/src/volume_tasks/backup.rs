@@ -20,10 +20,9 @@ use skein_proto::{
     v1::{self, back_up_volumes::Consistency},
 };
 use skein_volumes_protocol::{
-    Backup, BackupOptions, Replica, RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory,
-    pause_exceeded,
+    Backup, BackupOptions, Replica, RepositoryConfig, RepositoryOperation, VolumeDirectory, pause_exceeded,
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 
 use super::{
     LeaderLink, VolumeTaskContext,
@@ -31,10 +30,10 @@ use super::{
     directories::blocking,
     home_volumes, pause,
     point::PhaseReporter,
-    process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
+    process::{VolumeProcessInput, VolumeProcessOutput},
     queue::TaskPermit,
     replicated_volumes, result_with_backups, staging, survey,
-    volumes::list_all,
+    volumes::{list_all, list_engine_volumes},
 };
 use crate::{backup_files, runtime::VolumeView, worker::disk_guard};
 
@@ -44,7 +43,6 @@ pub(super) async fn back_up(
     task: v1::BackUpVolumes,
     permit: TaskPermit,
     leader: &mut LeaderLink<'_>,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, String> {
     let mut phases = PhaseReporter::new(leader, &task);
     let v1::BackUpVolumes { instance_id, service, slot, consistency, stack, excludes, origins, .. } = task;
@@ -81,39 +79,38 @@ pub(super) async fn back_up(
         let _ = blocking(move || backup_files::record_location(&data_dir, location.as_ref())).await;
     }
     let work = RepositoryOperation::BackUp { replica, volumes, options };
-    let (mut input, mut output) = process::open(&node.program, repository, work, progress).await?;
+    let (mut input, mut output) = node.open(repository, work).await?;
     let _permit = (!phases.shares_pause).then_some(permit);
     phases.staged().await;
     let container = node.container(&instance_id).await;
     let container = container.as_deref();
     match consistency {
-        None => copy(&mut input, &mut output, progress).await?,
+        None => copy(&mut input, &mut output).await?,
         Some(Consistency::Dump(program)) => {
             let program = ConsistencyCommand::start(node, container, program, false).await?;
             input.start().await;
-            return save_output(program, input, output, phases, progress).await.map(result_with_backups);
+            return save_output(program, input, output, phases).await.map(result_with_backups);
         }
         Some(Consistency::Pause(v1::PauseContainer {})) => {
             let container = container.ok_or("the instance has no container to pause")?;
-            while_paused(node, container, &saved, copy(&mut input, &mut output, progress)).await?;
+            while_paused(node, container, &saved, copy(&mut input, &mut output)).await?;
         }
         Some(Consistency::Stage(_)) => {
             let paused =
-                while_staged(node, &saved, limit, &mut phases, copy(&mut input, &mut output, progress))
-                    .await?;
+                while_staged(node, &saved, limit, &mut phases, copy(&mut input, &mut output)).await?;
             tracing::info!(replica = name, paused_ms = paused.as_millis(), "staged volumes for a backup");
             pause = Some(duration_to_wire(paused));
         }
         Some(Consistency::Hold(program)) => {
             let program = ConsistencyCommand::start(node, container, program, true).await?;
-            while_held(program, &mut input, &mut output, progress).await?;
+            while_held(program, &mut input, &mut output).await?;
         }
     }
     // A volume may have been replaced in the meantime.
     check_homes(node, &saved)?;
     check_origins(node, &name, &origins).await?;
     phases.captured(&mut input).await;
-    let mut result = result_with_backups(output.finish(progress).await?);
+    let mut result = result_with_backups(output.finish().await?);
     result.backups.iter_mut().for_each(|backup| backup.pause = pause);
     Ok(v1::VolumeTaskResult { unwritten_directories, ..result })
 }
@@ -122,12 +119,11 @@ async fn while_held(
     mut program: ConsistencyCommand,
     input: &mut VolumeProcessInput,
     output: &mut VolumeProcessOutput,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<(), String> {
     program.first_line().await?;
     input.start().await;
     let is_copied = tokio::select! {
-        copied = wait_until_copied(output, progress) => copied.map(|()| true)?,
+        copied = output.wait_until_copied() => copied.map(|()| true)?,
         ended = program.read_all() => ended.map(|()| false)?,
     };
     program.finish().await?;
@@ -171,13 +167,9 @@ async fn while_staged(
     check_writers(node, volumes, &writers).await.map(|()| paused)
 }
 
-async fn copy(
-    input: &mut VolumeProcessInput,
-    output: &mut VolumeProcessOutput,
-    progress: &watch::Sender<TransferProgress>,
-) -> Result<(), String> {
+async fn copy(input: &mut VolumeProcessInput, output: &mut VolumeProcessOutput) -> Result<(), String> {
     input.start().await;
-    wait_until_copied(output, progress).await
+    output.wait_until_copied().await
 }
 
 async fn while_paused(
@@ -224,7 +216,7 @@ async fn check_origins(node: &VolumeTaskContext, replica: &str, origins: &[Strin
     if origins.is_empty() {
         return Ok(());
     }
-    let volumes = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
+    let volumes = list_engine_volumes(node).await?;
     let mut expected = origins
         .iter()
         .filter_map(|entry| entry.split_once('='))
@@ -266,21 +258,11 @@ async fn without_paused(
     Ok(active)
 }
 
-/// Waits until all volumes have been read.
-pub(super) async fn wait_until_copied(
-    output: &mut VolumeProcessOutput,
-    progress: &watch::Sender<TransferProgress>,
-) -> Result<(), String> {
-    while !matches!(output.next(progress).await?, VolumeProcessEvent::Copied) {}
-    Ok(())
-}
-
 async fn save_output(
     mut program: ConsistencyCommand,
     mut input: VolumeProcessInput,
     mut output: VolumeProcessOutput,
     phases: PhaseReporter<'_, '_>,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     let feed = async {
         let mut is_empty = true;
@@ -299,7 +281,7 @@ async fn save_output(
         phases.captured(&mut input).await;
         Ok(())
     };
-    let ((), backups) = tokio::try_join!(feed, output.finish(progress))?;
+    let ((), backups) = tokio::try_join!(feed, output.finish())?;
     Ok(backups)
 }
 

@@ -17,15 +17,13 @@ use std::{
 
 use skein_proto::v1;
 use skein_volumes_protocol::{
-    Backup, RepositoryConfig, RepositoryOperation, RestoreOptions, TransferProgress, VolumeDirectory,
+    Backup, RepositoryConfig, RepositoryOperation, RestoreOptions, VolumeDirectory,
 };
-use tokio::sync::watch;
 
 use super::{
     VolumeTaskContext, backup,
     directories::{self, CONTENT, STAGING, blocking, remove},
     on_drop::OnDrop,
-    process,
     volumes::{list_all, list_engine_volumes},
 };
 use crate::runtime::{ContainerRuntime, VolumeUser, VolumeView};
@@ -60,19 +58,18 @@ pub(super) async fn save(
     node: &VolumeTaskContext,
     repository: RepositoryConfig,
     task: v1::SaveVolumeCopy,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     check_use(node, &task).await?;
     let volumes = backup::source_directories(node, std::slice::from_ref(&task.volume)).await?;
     let work = RepositoryOperation::SaveCopy { node: node.name.clone(), volumes };
-    let (mut input, mut output) = process::start(&node.program, repository, work).await?;
-    backup::wait_until_copied(&mut output, progress).await?;
+    let (mut input, mut output) = node.start(repository, work).await?;
+    output.wait_until_copied().await?;
     // A container may have started in the meantime.
     check_use(node, &task).await?;
     backup::check_homes(node, std::slice::from_ref(&task.volume))?;
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
-    output.finish(progress).await
+    output.finish().await
 }
 
 /// Creates a volume with the saved content.
@@ -80,7 +77,6 @@ pub(super) async fn restore(
     node: &VolumeTaskContext,
     repository: RepositoryConfig,
     task: v1::RestoreVolumeCopy,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<(), String> {
     let v1::RestoreVolumeCopy { backup_id, source, volume } = task;
     recover_once(node).await?;
@@ -92,8 +88,7 @@ pub(super) async fn restore(
             volumes: vec![directory],
             options: RestoreOptions::default(),
         };
-        let (_input, mut output) = process::start(&node.program, repository, work).await?;
-        output.finish(progress).await?;
+        node.run(repository, work).await?;
         if let Some(user) = users(node, &new.name).await?.first() {
             let (name, user) = (&new.name, &user.container);
             return Err(format!(

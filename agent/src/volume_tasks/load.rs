@@ -17,20 +17,14 @@ use std::{
 
 use skein_project_files::SINGLE_FILE;
 use skein_proto::v1;
-use skein_volumes_protocol::{
-    Backup, RepositoryConfig, RepositoryOperation, RestoreOptions, TransferProgress,
-};
-use tokio::{
-    io::AsyncWriteExt,
-    sync::{Mutex, watch},
-    time,
-};
+use skein_volumes_protocol::{Backup, RepositoryConfig, RepositoryOperation, RestoreOptions};
+use tokio::{io::AsyncWriteExt, sync::Mutex, time};
 
 use super::{
     TaskFailure, VolumeTaskContext,
     container_command::{ConsistencyCommand, terminate_on_drop},
     directories::blocking,
-    process::{self, VolumeProcessEvent, VolumeProcessOutput},
+    process::{VolumeProcessEvent, VolumeProcessOutput},
     queue::TaskPermit,
     volumes::list_engine_volumes,
 };
@@ -61,7 +55,6 @@ pub(super) async fn load(
     repository: RepositoryConfig,
     task: v1::RestoreVolumes,
     permit: TaskPermit,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, TaskFailure> {
     let v1::RestoreVolumes { backup_id, load, instance_id, path, .. } = task;
     if !path.is_empty() {
@@ -69,7 +62,7 @@ pub(super) async fn load(
     }
     let options = RestoreOptions { path: None, waits_for_start: true };
     let work = RepositoryOperation::Restore { backup: backup_id, volumes: Vec::new(), options };
-    let (mut input, mut output) = process::open(&node.program, repository, work, progress).await?;
+    let (mut input, mut output) = node.open(repository, work).await?;
     let (program, container) = (load.unwrap_or_default(), node.container(&instance_id).await);
     let spooled = match local_volume(node, &instance_id).await? {
         Some((content, target)) => {
@@ -79,11 +72,10 @@ pub(super) async fn load(
     };
     input.start().await;
     if let Some(spooled) = spooled {
-        return spooled.run(node, &mut output, progress).await;
+        return spooled.run(node, &mut output).await;
     }
     let command = ConsistencyCommand::start(node, container.as_deref(), program, true).await?;
-    let mut backups =
-        pipe(command.holding(permit), &mut output, progress).await.map_err(TaskFailure::after_change)?;
+    let mut backups = pipe(command.holding(permit), &mut output).await.map_err(TaskFailure::after_change)?;
     for backup in &mut backups {
         backup.warnings.push(PIPED.to_owned());
     }
@@ -132,14 +124,13 @@ impl SpooledLoad {
         self,
         node: &VolumeTaskContext,
         output: &mut VolumeProcessOutput,
-        progress: &watch::Sender<TransferProgress>,
     ) -> Result<Vec<Backup>, TaskFailure> {
         let Self { mut shell, file, content } = self;
         let (record, id) = (content.with_file_name(LATEST_EXEC), shell.id().to_owned());
         wait_for_previous(node, record.clone()).await?;
         blocking(move || fs::write(record, id)).await.map_err(|error| cannot_spool(&content, &error))?;
         let backups = loop {
-            match output.next(progress).await? {
+            match output.next().await? {
                 VolumeProcessEvent::Data(part) => {
                     let file = Arc::clone(&file);
                     blocking(move || append(&file, &part))
@@ -199,7 +190,6 @@ fn cannot_spool(directory: &Path, error: &io::Error) -> String {
 async fn pipe(
     mut command: ConsistencyCommand,
     output: &mut VolumeProcessOutput,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     let input = Arc::new(Mutex::new(command.take_input().ok_or("the command has no stdin")?));
     // After a failure, the command must be terminated before it sees EOF.
@@ -207,7 +197,7 @@ async fn pipe(
     let feed = async {
         let mut input = input.lock().await;
         loop {
-            match output.next(progress).await? {
+            match output.next().await? {
                 VolumeProcessEvent::Data(part) => {
                     if input.write_all(&part).await.is_err() {
                         // The command has either read enough or failed. Its exit code shows which.

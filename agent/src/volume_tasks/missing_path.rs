@@ -19,14 +19,12 @@ use rustix::{
 };
 use skein_proto::v1;
 use skein_volumes_protocol::{
-    Backup, RepositoryConfig, RepositoryOperation, RestoreOptions, TransferProgress, VolumeDirectory,
+    Backup, RepositoryConfig, RepositoryOperation, RestoreOptions, VolumeDirectory,
 };
-use tokio::sync::watch;
 
 use super::{
     VolumeTaskContext, backup, copy,
     directories::{CONTENT, blocking},
-    process,
     queue::TaskPermit,
     restore::{prepare, relative_path, replaced_part},
     volumes::list_all,
@@ -38,7 +36,6 @@ pub(super) async fn restore(
     repository: RepositoryConfig,
     task: v1::RestoreVolumes,
     permit: TaskPermit,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     let (Some(path), [source], [name]) = (relative_path(&task.path)?, &task.volumes[..], &task.targets[..])
     else {
@@ -74,8 +71,7 @@ pub(super) async fn restore(
     let volumes = vec![VolumeDirectory { name: source.clone(), folder: staged.clone() }];
     let options = RestoreOptions { path: Some(path.clone()), waits_for_start: false };
     let work = RepositoryOperation::Restore { backup: task.backup_id, volumes, options };
-    let (_input, mut output) = process::start(&node.program, repository, work).await?;
-    let backups = output.finish(progress).await?;
+    let backups = node.run(repository, work).await?;
     // A container can replace a directory above a path at a home with a link, but none above a volume.
     let is_home = node.home(name).is_some();
     let inserted =

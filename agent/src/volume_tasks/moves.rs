@@ -6,16 +6,11 @@
 use std::sync::Arc;
 
 use skein_proto::v1;
-use skein_volumes_protocol::{RepositoryOperation, TransferProgress};
-use tokio::sync::watch;
+use skein_volumes_protocol::{RepositoryConfig, RepositoryOperation};
 
 use super::{
-    LeaderLink, TaskFailure, VolumeTaskContext, backup,
-    journal::RestoreJournal,
-    process::{self, VolumeProcessEvent},
-    queue::TaskPermit,
-    restore::StagedRestore,
-    volumes::list_all,
+    LeaderLink, TaskFailure, VolumeTaskContext, backup, journal::RestoreJournal, process::VolumeProcessEvent,
+    queue::TaskPermit, restore::StagedRestore, volumes::list_all,
 };
 
 const DISCONNECTED: &str = "the leader has closed the connection";
@@ -24,12 +19,11 @@ pub(super) async fn send(
     node: &VolumeTaskContext,
     task: v1::SendVolumes,
     leader: &mut LeaderLink<'_>,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, String> {
     let work = RepositoryOperation::Send { volumes: backup::source_directories(node, &task.volumes).await? };
-    let (mut input, mut output) = process::start(&node.program, process::no_repository(), work).await?;
+    let (mut input, mut output) = node.start(RepositoryConfig::default(), work).await?;
     loop {
-        match output.next(progress).await? {
+        match output.next().await? {
             VolumeProcessEvent::Data(data) => {
                 let message = v1::ServeVolumeTaskRequest { data, ..Default::default() };
                 leader.outgoing.send(message).await.map_err(|_| DISCONNECTED)?;
@@ -64,13 +58,12 @@ pub(super) async fn receive(
     task: v1::ReceiveVolumes,
     permit: TaskPermit,
     leader: &mut LeaderLink<'_>,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
     let v1::ReceiveVolumes { volumes, replaces } = task;
     let replaces = replaces && volumes.iter().filter_map(|name| node.home(name)).all(|home| home.stale);
     let staged = StagedRestore::prepare(node, volumes.clone(), !replaces, permit).await?;
     let work = RepositoryOperation::Receive { volumes: staged.directories(volumes) };
-    let (mut input, mut output) = process::start(&node.program, process::no_repository(), work).await?;
+    let (mut input, mut output) = node.start(RepositoryConfig::default(), work).await?;
     let LeaderLink { outgoing, incoming } = leader;
     let feed = async {
         // If a write fails, the process has exited, and its output contains the reason.
@@ -79,10 +72,10 @@ pub(super) async fn receive(
         }
     };
     let follow = async {
-        backup::wait_until_copied(&mut output, progress).await?;
+        output.wait_until_copied().await?;
         let message = v1::ServeVolumeTaskRequest { caught_up: true, ..Default::default() };
         outgoing.send(message).await.map_err(|_| DISCONNECTED)?;
-        output.finish(progress).await
+        output.finish().await
     };
     tokio::select! {
         written = follow => drop(written?),

@@ -6,20 +6,14 @@
 use std::fs;
 
 use skein_os::durable_file;
-use skein_proto::v1;
-use skein_volumes_protocol::{RepositoryConfig, RepositoryOperation, TransferProgress};
-use tokio::sync::watch;
+use skein_volumes_protocol::{RepositoryConfig, RepositoryOperation};
 
-use super::{VolumeTaskContext, directories::blocking, process};
+use super::{VolumeTaskContext, directories::blocking};
 
 /// In the agent's data directory: identifies the outside repository that the node has opened last.
 const FILE: &str = "backup-repository";
 
-pub(super) async fn open(
-    node: &VolumeTaskContext,
-    repository: RepositoryConfig,
-    progress: &watch::Sender<TransferProgress>,
-) -> Result<v1::VolumeTaskResult, String> {
+pub(super) async fn open(node: &VolumeTaskContext, repository: RepositoryConfig) -> Result<(), String> {
     let endpoint = repository.s3.as_ref().map_or("", |s3| s3.endpoint.as_str());
     let identity = format!("{} {} {endpoint}\n", node.owner()?.cluster, repository.location);
     // The masters track the repository in the cluster, and start a new one once all its copies are gone.
@@ -29,8 +23,7 @@ pub(super) async fn open(
         None => false,
     };
     let work = if is_known { RepositoryOperation::Reopen } else { RepositoryOperation::Open };
-    let (_input, mut output) = process::start(&node.program, repository, work).await?;
-    output.finish(progress).await?;
+    node.run(repository, work).await?;
     if let Some(directory) = directory.filter(|_| !is_known)
         && let Err(error) =
             blocking(move || durable_file::replace(&directory, FILE, identity.as_bytes())).await
@@ -38,5 +31,5 @@ pub(super) async fn open(
         // A full disk must not prevent a backup.
         tracing::warn!(error = &error as &dyn std::error::Error, "failed to record the backup repository");
     }
-    Ok(v1::VolumeTaskResult::default())
+    Ok(())
 }

@@ -21,6 +21,8 @@ use tokio::{
     task::JoinHandle,
 };
 
+use super::VolumeTaskContext;
+
 /// The maximum number of stderr bytes to keep for an error message.
 const KEPT_BYTES: u64 = 4096;
 const OTHER_VERSION: &str = "skein-volumes and skein-agent have different versions";
@@ -30,6 +32,8 @@ const KEPT_KEYS: usize = 64;
 /// The keys that processes have derived from passwords, latest first. Each saves later ones a third of a second.
 static KEYS: Mutex<Vec<KnownKey>> = Mutex::new(Vec::new());
 
+type VolumeProcess = (VolumeProcessInput, VolumeProcessOutput);
+
 /// The process's stdin, which carries messages and data. Closing it cancels the task.
 pub(super) struct VolumeProcessInput(ChildStdin);
 
@@ -38,6 +42,7 @@ pub(super) struct VolumeProcessOutput {
     process: Child,
     messages: BufReader<ChildStdout>,
     complaint: JoinHandle<String>,
+    progress: watch::Sender<TransferProgress>,
 }
 
 /// What the process reports about its task.
@@ -67,16 +72,45 @@ pub(super) fn repository(
     Ok(RepositoryConfig { location, password, s3, relay, rotated })
 }
 
-/// A placeholder for tasks that do not use a repository.
-pub(super) fn no_repository() -> RepositoryConfig {
-    RepositoryConfig::default()
+impl VolumeTaskContext {
+    pub(super) async fn start(
+        &self,
+        repository: RepositoryConfig,
+        work: RepositoryOperation,
+    ) -> Result<VolumeProcess, String> {
+        let (input, output) = start(&self.program, repository, work).await?;
+        Ok((input, VolumeProcessOutput { progress: self.progress.clone(), ..output }))
+    }
+
+    /// Starts an operation with `waits_for_start`, and returns once the repository is usable.
+    pub(super) async fn open(
+        &self,
+        repository: RepositoryConfig,
+        work: RepositoryOperation,
+    ) -> Result<VolumeProcess, String> {
+        let (input, mut output) = self.start(repository, work).await?;
+        match output.next().await? {
+            VolumeProcessEvent::Opened => Ok((input, output)),
+            _ => Err(OTHER_VERSION.to_owned()),
+        }
+    }
+
+    /// Runs an operation that needs no input.
+    pub(super) async fn run(
+        &self,
+        repository: RepositoryConfig,
+        work: RepositoryOperation,
+    ) -> Result<Vec<Backup>, String> {
+        let (_input, mut output) = self.start(repository, work).await?;
+        output.finish().await
+    }
 }
 
 pub(super) async fn start(
     program: &Path,
     repository: RepositoryConfig,
     work: RepositoryOperation,
-) -> Result<(VolumeProcessInput, VolumeProcessOutput), String> {
+) -> Result<VolumeProcess, String> {
     let spawned = Command::new(program)
         .env_clear()
         .envs(INHERITED_ENVIRONMENT.into_iter().filter_map(|name| Some((name, env::var_os(name)?))))
@@ -96,21 +130,8 @@ pub(super) async fn start(
     let keys = (!repository.password.is_empty()).then(|| KEYS.lock().clone());
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.line(&RepositoryTask { repository, work, keys }).await;
-    Ok((input, VolumeProcessOutput { process, messages: BufReader::new(messages), complaint }))
-}
-
-/// Starts an operation with `waits_for_start`, and returns once the repository is usable.
-pub(super) async fn open(
-    program: &Path,
-    repository: RepositoryConfig,
-    work: RepositoryOperation,
-    progress: &watch::Sender<TransferProgress>,
-) -> Result<(VolumeProcessInput, VolumeProcessOutput), String> {
-    let (input, mut output) = start(program, repository, work).await?;
-    match output.next(progress).await? {
-        VolumeProcessEvent::Opened => Ok((input, output)),
-        _ => Err(OTHER_VERSION.to_owned()),
-    }
+    let (messages, progress) = (BufReader::new(messages), watch::Sender::default());
+    Ok((input, VolumeProcessOutput { process, messages, complaint, progress }))
 }
 
 fn not_started(program: &Path, error: &io::Error) -> String {
@@ -168,10 +189,7 @@ impl VolumeProcessInput {
 
 impl VolumeProcessOutput {
     /// Returns the next event, or why the task has failed.
-    pub(super) async fn next(
-        &mut self,
-        progress: &watch::Sender<TransferProgress>,
-    ) -> Result<VolumeProcessEvent, String> {
+    pub(super) async fn next(&mut self) -> Result<VolumeProcessEvent, String> {
         loop {
             let mut line = String::new();
             match self.messages.read_line(&mut line).await {
@@ -179,9 +197,7 @@ impl VolumeProcessOutput {
                 Ok(_) => {}
             }
             match serde_json::from_str(&line) {
-                Ok(FromProcess::Progress(now)) => {
-                    progress.send_replace(now);
-                }
+                Ok(FromProcess::Progress(now)) => _ = self.progress.send_replace(now),
                 Ok(FromProcess::Key(key)) => {
                     let mut keys = KEYS.lock();
                     keys.insert(0, key);
@@ -203,13 +219,16 @@ impl VolumeProcessOutput {
         }
     }
 
+    /// Waits until all volumes have been read.
+    pub(super) async fn wait_until_copied(&mut self) -> Result<(), String> {
+        while !matches!(self.next().await?, VolumeProcessEvent::Copied) {}
+        Ok(())
+    }
+
     /// Skips the remaining events and returns the task's result.
-    pub(super) async fn finish(
-        &mut self,
-        progress: &watch::Sender<TransferProgress>,
-    ) -> Result<Vec<Backup>, String> {
+    pub(super) async fn finish(&mut self) -> Result<Vec<Backup>, String> {
         loop {
-            if let VolumeProcessEvent::Done(backups) = self.next(progress).await? {
+            if let VolumeProcessEvent::Done(backups) = self.next().await? {
                 return Ok(backups);
             }
         }

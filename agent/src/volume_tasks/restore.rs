@@ -19,10 +19,8 @@ use skein_common::Timestamp;
 use skein_os::clock::now;
 use skein_project_files::HomeRestore;
 use skein_proto::v1;
-use skein_volumes_protocol::{
-    RepositoryConfig, RepositoryOperation, RestoreOptions, TransferProgress, VolumeDirectory,
-};
-use tokio::{sync::watch, task};
+use skein_volumes_protocol::{RepositoryConfig, RepositoryOperation, RestoreOptions, VolumeDirectory};
+use tokio::task;
 
 use super::{
     TaskFailure, VolumeTaskContext, copy,
@@ -30,7 +28,6 @@ use super::{
     home_volumes,
     journal::{Replacement, RestoreJournal, exists},
     on_drop::OnDrop,
-    process,
     queue::TaskPermit,
     replicated_volumes,
     volumes::list_all,
@@ -54,7 +51,6 @@ pub(super) async fn restore(
     repository: RepositoryConfig,
     task: v1::RestoreVolumes,
     permit: TaskPermit,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<RestoreJournal, TaskFailure> {
     let v1::RestoreVolumes { backup_id, volumes, targets, path, only_new, restore_id, .. } = task;
     let names = if targets.is_empty() { volumes.clone() } else { targets };
@@ -76,9 +72,11 @@ pub(super) async fn restore(
     let volumes = staged.directories(volumes);
     let options = RestoreOptions { path: path.clone(), waits_for_start: false };
     let work = RepositoryOperation::Restore { backup: backup_id, volumes, options };
-    let (_input, mut output) = process::start(&node.program, repository, work).await?;
-    let journal =
-        RestoreJournal { restore_id, backups: output.finish(progress).await?, ..RestoreJournal::default() };
+    let journal = RestoreJournal {
+        restore_id,
+        backups: node.run(repository, work).await?,
+        ..RestoreJournal::default()
+    };
     staged.commit(node, journal, path).await
 }
 
@@ -189,13 +187,8 @@ pub(super) async fn prepare(
     }
     let Some(volume) = known.iter().find(|volume| volume.name == name) else {
         let (new, undo) = copy::create(node, name.to_owned()).await?;
-        return Ok(RestoreTarget {
-            name: new.name,
-            content: new.content,
-            staging: new.unfinished,
-            undo: undo.holding(permit),
-            home: None,
-        });
+        let (name, undo) = (new.name, undo.holding(permit));
+        return Ok(RestoreTarget { name, content: new.content, staging: new.unfinished, undo, home: None });
     };
     if node.replicated_paths.contains_key(name) {
         replicated_volumes::create(name, &volume.folder).await?;
@@ -219,17 +212,18 @@ async fn commit(
     let (mut created, at) = (Vec::new(), now());
     let committed = async {
         for RestoreTarget { name, content, staging, home, .. } in &mut targets {
+            let failed = |error| cannot_replace(name, &error);
             let (directory, path) = (content.clone(), path.clone());
-            let found = blocking(move || replaced_part(&directory, path.as_deref())).await;
-            let (part, has_data) = found.map_err(|error| cannot_replace(name, &error))?;
+            let (part, has_data) =
+                blocking(move || replaced_part(&directory, path.as_deref())).await.map_err(failed)?;
             let restored = staging.join(CONTENT);
-            let record = blocking(move || home_volumes::take_source_record(&restored)).await;
-            let record = record.map_err(|error| cannot_replace(name, &error))?;
+            let record =
+                blocking(move || home_volumes::take_source_record(&restored)).await.map_err(failed)?;
             if let Some(home) = home {
                 let is_stale = node.home(name).is_some_and(|one| one.stale);
                 home_volumes::add_steps(&mut journal, home, (part, record), is_stale)
                     .await
-                    .map_err(|error| cannot_replace(name, &error))?;
+                    .map_err(failed)?;
                 continue;
             }
             // Unlike `join`, this adds no trailing slash for an empty path.
@@ -240,16 +234,12 @@ async fn commit(
                 previous = below(&create_aside(&node, &aside, name, &part).await?);
                 created.push(aside);
                 let parent = previous.with_file_name("");
-                blocking(move || fs::create_dir_all(parent))
-                    .await
-                    .map_err(|error| cannot_replace(name, &error))?;
+                blocking(move || fs::create_dir_all(parent)).await.map_err(failed)?;
             }
             let (restored, live) = (below(&staging.join(CONTENT)), below(content));
             // The journal would mistake a missing source for a completed rename.
             let source = restored.clone();
-            blocking(move || fs::symlink_metadata(source))
-                .await
-                .map_err(|error| cannot_replace(name, &error))?;
+            blocking(move || fs::symlink_metadata(source)).await.map_err(failed)?;
             journal.pending.push(Replacement { staging: staging.clone(), restored, live, previous });
         }
         journal.moved_aside.extend_from_slice(&created);

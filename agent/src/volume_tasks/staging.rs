@@ -15,7 +15,7 @@ use std::{
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use skein_os::durable_file;
-use skein_volumes_protocol::{RepositoryOperation, STAGING_REMEDY, VolumeDirectory};
+use skein_volumes_protocol::{RepositoryConfig, RepositoryOperation, STAGING_REMEDY, VolumeDirectory};
 use tokio::{
     sync::OnceCell,
     time::{Instant, timeout_at},
@@ -64,7 +64,7 @@ pub(super) async fn while_frozen(
     let files = Vec::from_iter(writers.iter().filter_map(|writer| docker::thaw_request(writer)));
     if !files.is_empty() {
         let work = RepositoryOperation::Thaw { after: limit + GUARD_DELAY, files };
-        let (input, output) = process::start(program, process::no_repository(), work).await?;
+        let (input, output) = process::start(program, RepositoryConfig::default(), work).await?;
         guard.process = Some((output, input));
     }
     let pause = timeout_at(began + limit, async {

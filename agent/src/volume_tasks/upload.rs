@@ -5,8 +5,7 @@ use std::{fs, path::Path};
 use skein_common::cluster::VolumeBackupConfig;
 use skein_os::durable_file;
 use skein_proto::v1;
-use skein_volumes_protocol::{RepositoryOperation, TransferProgress};
-use tokio::sync::watch;
+use skein_volumes_protocol::RepositoryOperation;
 
 use super::{VolumeTaskContext, directories::blocking, open, process};
 
@@ -14,10 +13,9 @@ use super::{VolumeTaskContext, directories::blocking, open, process};
 pub(super) async fn prepare(
     node: &VolumeTaskContext,
     v1::UploadVolumeBackups { to, scope, state }: v1::UploadVolumeBackups,
-    progress: &watch::Sender<TransferProgress>,
 ) -> Result<RepositoryOperation, String> {
     let (to, scope) = (process::repository(to.unwrap_or_default(), None)?, node.scope(scope)?);
-    open::open(node, to.clone(), progress).await?;
+    open::open(node, to.clone()).await?;
     if !state.is_empty() {
         let directory = Path::new(&to.location).join(VolumeBackupConfig::STATE_DIRECTORY);
         let file = format!("{}.backup", scope.cluster);
