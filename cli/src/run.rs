@@ -253,8 +253,8 @@ fn connect(
         // It connects later, and `--context` names the context to create.
         Command::Cluster(ClusterCommand::Create(_)) => target::this_machine(),
         // A locked master responds only on its local socket.
-        Command::Cluster(ClusterCommand::Unlock(_)) if global.master.is_empty() => target::this_machine(),
-        Command::Recovery(RecoverySubcommand::Confirm(_))
+        Command::Cluster(ClusterCommand::Unlock) if global.master.is_empty() => target::this_machine(),
+        Command::Recovery(RecoverySubcommand::Confirm)
             if global.master.is_empty() && global.context.is_none() =>
         {
             target::prefer_socket(target::choose(&[], None, &environment)?, target::this_machine())

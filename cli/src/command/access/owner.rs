@@ -9,70 +9,58 @@ use crate::{app::App, command::each, completion, failure::Result};
 /// Manage which stacks own hosts, ports, volumes and other names
 #[derive(Debug, clap::Subcommand)]
 pub enum OwnerCommand {
-    Ls(LsArgs),
-    Set(SetArgs),
-    Rm(RmArgs),
-    Check(CheckArgs),
-}
-
-/// List names and the stacks that own them
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "list",
-    after_help = "Examples:\n  skein owner ls host\n  skein owner ls --stack shop"
-)]
-pub struct LsArgs {
-    /// Show only names of this kind
-    #[arg(value_enum)]
-    pub kind: Option<KindArg>,
-    /// Show only the names of this stack
-    #[arg(long, add = ArgValueCompleter::new(completion::stacks))]
-    pub stack: Option<String>,
-}
-
-/// Assign a name to a stack, or share it between stacks
-///
-/// This replaces the current owners. Services that already use the name keep it.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    /// List names and the stacks that own them
+    #[command(
+        visible_alias = "list",
+        after_help = "Examples:\n  skein owner ls host\n  skein owner ls --stack shop"
+    )]
+    Ls {
+        /// Show only names of this kind
+        #[arg(value_enum)]
+        kind: Option<KindArg>,
+        /// Show only the names of this stack
+        #[arg(long, add = ArgValueCompleter::new(completion::stacks))]
+        stack: Option<String>,
+    },
+    /// Assign a name to a stack, or share it between stacks
+    ///
+    /// This replaces the current owners. Services that already use the name keep it.
+    #[command(after_help = "\
 Examples:
   skein owner set host www.example.com --stack shop --stack blog
   skein owner set volume pgdata --stack shop
   skein owner set port 9100/tcp --reserve")]
-pub struct SetArgs {
-    /// What the name refers to
-    #[arg(value_enum)]
-    pub kind: KindArg,
-    /// The name; for backups, the name of their service
-    pub name: String,
-    /// Stack whose deployers can use the name; can be repeated
-    #[arg(long, required_unless_present = "reserve", add = ArgValueCompleter::new(completion::stacks))]
-    pub stack: Vec<String>,
-    /// Allow only operators to use the name
-    #[arg(long, conflicts_with = "stack")]
-    pub reserve: bool,
+    Set {
+        /// What the name refers to
+        #[arg(value_enum)]
+        kind: KindArg,
+        /// The name; for backups, the name of their service
+        name: String,
+        /// Stack whose deployers can use the name; can be repeated
+        #[arg(long, required_unless_present = "reserve", add = ArgValueCompleter::new(completion::stacks))]
+        stack: Vec<String>,
+        /// Allow only operators to use the name
+        #[arg(long, conflicts_with = "stack")]
+        reserve: bool,
+    },
+    /// Release names, so that other stacks can claim them
+    ///
+    /// No data is deleted. A name that a service still uses returns to the stack of that service.
+    #[command(visible_alias = "remove", after_help = "Example:\n  skein owner rm host old.example.com")]
+    Rm {
+        /// What the names refer to
+        #[arg(value_enum)]
+        kind: KindArg,
+        /// Names to release
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
+    /// List names and settings that deployers could not create again
+    ///
+    /// Existing services keep these and can still be updated. An operator added them, or they predate an upgrade.
+    #[command(after_help = "Example:\n  skein owner check")]
+    Check,
 }
-
-/// Release names, so that other stacks can claim them
-///
-/// No data is deleted. A name that a service still uses returns to the stack of that service.
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "remove", after_help = "Example:\n  skein owner rm host old.example.com")]
-pub struct RmArgs {
-    /// What the names refer to
-    #[arg(value_enum)]
-    pub kind: KindArg,
-    /// Names to release
-    #[arg(required = true)]
-    pub names: Vec<String>,
-}
-
-/// List names and settings that deployers could not create again
-///
-/// Existing services keep these and can still be updated. An operator added them, or they predate an upgrade.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein owner check")]
-pub struct CheckArgs {}
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum KindArg {
@@ -105,26 +93,23 @@ impl From<KindArg> for NameKind {
 /// When the command fails.
 pub async fn run(app: &App, command: OwnerCommand) -> Result<()> {
     match command {
-        OwnerCommand::Ls(LsArgs { kind, stack }) => {
+        OwnerCommand::Ls { kind, stack } => {
             let mut owners = app.api.owners().await?;
             owners.retain(|owner| kind.is_none_or(|kind| owner.kind() == kind.into()));
             owners.retain(|owner| stack.as_ref().is_none_or(|stack| owner.stacks.contains(stack)));
             owners.sort_by(|a, b| (a.kind, &a.name).cmp(&(b.kind, &b.name)));
             app.print_list(&owners)
         }
-        OwnerCommand::Set(args) => {
-            let kind = NameKind::from(args.kind).into();
+        OwnerCommand::Set { kind, name, stack, .. } => {
+            let kind = NameKind::from(kind).into();
             let before = app.api.owners().await?;
-            let owner = app
-                .api
-                .set_owner(Owner { kind, name: args.name, stacks: args.stack, ..Default::default() })
-                .await?;
+            let owner = app.api.set_owner(Owner { kind, name, stacks: stack, ..Default::default() }).await?;
             for note in assignment_notes(&before, &owner) {
                 app.terminal.note(&note);
             }
             app.print_done(&owner, &ownership(&owner))
         }
-        OwnerCommand::Rm(RmArgs { kind, names }) => each(app, &names, |name| async move {
+        OwnerCommand::Rm { kind, names } => each(app, &names, |name| async move {
             app.report(&match app.api.delete_owner(kind.into(), name.clone()).await? {
                 Some(owner) => format!("{}, because it is still in use\n", ownership(&owner)),
                 None => format!("{name} released\n"),
@@ -132,7 +117,7 @@ pub async fn run(app: &App, command: OwnerCommand) -> Result<()> {
         })
         .await
         .map(drop),
-        OwnerCommand::Check(CheckArgs {}) => {
+        OwnerCommand::Check => {
             let mut exemptions = app.api.exemptions().await?;
             if exemptions.is_empty() && matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
                 return app.report("deployers can recreate everything in their stacks\n");

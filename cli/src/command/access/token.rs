@@ -19,18 +19,21 @@ use crate::{app::App, command::each, completion, connection::is_socket, failure:
 /// Manage API, login and join tokens
 #[derive(Debug, clap::Subcommand)]
 pub enum TokenCommand {
-    Ls(LsArgs),
+    /// List valid tokens
+    #[command(visible_alias = "list", after_help = "Examples:\n  skein token ls\n  skein token ls --user ci")]
+    Ls {
+        /// Show only this user's tokens
+        #[arg(long, value_name = "NAME", add = ArgValueCompleter::new(completion::users))]
+        user: Option<String>,
+    },
     Create(CreateArgs),
-    Rm(RmArgs),
-}
-
-/// List valid tokens
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "list", after_help = "Examples:\n  skein token ls\n  skein token ls --user ci")]
-pub struct LsArgs {
-    /// Show only this user's tokens
-    #[arg(long, value_name = "NAME", add = ArgValueCompleter::new(completion::users))]
-    pub user: Option<String>,
+    /// Revoke tokens
+    #[command(visible_alias = "remove", after_help = "Example:\n  skein token rm 00070e151c23")]
+    Rm {
+        /// Token IDs, or the tokens themselves
+        #[arg(required = true, add = ArgValueCompleter::new(completion::tokens))]
+        ids: Vec<String>,
+    },
 }
 
 /// Create an API token that authenticates as a user
@@ -51,26 +54,17 @@ pub struct CreateArgs {
     pub valid_for: Option<Duration>,
 }
 
-/// Revoke tokens
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "remove", after_help = "Example:\n  skein token rm 00070e151c23")]
-pub struct RmArgs {
-    /// Token IDs, or the tokens themselves
-    #[arg(required = true, add = ArgValueCompleter::new(completion::tokens))]
-    pub ids: Vec<String>,
-}
-
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: TokenCommand) -> Result<()> {
     match command {
-        TokenCommand::Ls(args) => {
-            let tokens = app.api.tokens(&args.user.unwrap_or_default()).await?;
+        TokenCommand::Ls { user } => {
+            let tokens = app.api.tokens(&user.unwrap_or_default()).await?;
             let now = if tokens.is_empty() { None } else { app.api.token_clock().await? };
             app.print_list_at(&tokens, text::instant(now.as_ref()).unwrap_or_else(text::now))
         }
         TokenCommand::Create(args) => create(app, args).await,
-        TokenCommand::Rm(args) => each(app, &args.ids, |id| async move {
+        TokenCommand::Rm { ids } => each(app, &ids, |id| async move {
             app.api.revoke_token(&id).await?;
             app.report(&format!("{} removed\n", if id.starts_with("sk") { "the token" } else { &id }))
         })

@@ -15,16 +15,28 @@ use crate::{app::App, command::each, completion, failure::Result};
 /// Manage users
 #[derive(Debug, clap::Subcommand)]
 pub enum UserSubcommand {
-    Ls(LsArgs),
+    /// List users and their permissions
+    #[command(visible_alias = "list", after_help = "Example:\n  skein user ls")]
+    Ls,
     Add(AddArgs),
-    Login(LoginArgs),
-    Rm(RmArgs),
+    /// Generate a new login command for a user, for example to log in from another computer
+    #[command(after_help = "Examples:\n  skein user login anna\n  skein user login anna --valid-for 1h")]
+    Login {
+        /// Name of the user
+        #[arg(add = ArgValueCompleter::new(completion::users))]
+        name: String,
+        /// How long the login command is valid [default: 1d]
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        valid_for: Option<Duration>,
+    },
+    /// Remove users and revoke all their tokens
+    #[command(visible_alias = "remove", after_help = "Example:\n  skein user rm anna")]
+    Rm {
+        /// User names
+        #[arg(required = true, add = ArgValueCompleter::new(completion::users))]
+        names: Vec<String>,
+    },
 }
-
-/// List users and their permissions
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "list", after_help = "Example:\n  skein user ls")]
-pub struct LsArgs {}
 
 /// Create a user or change a user's permissions
 ///
@@ -57,27 +69,6 @@ pub struct AddArgs {
     /// Allow a deployer to use settings that affect nodes, masters or other stacks; can be repeated
     #[arg(long, value_enum, value_name = "SETTING")]
     pub allow: Vec<PrivilegeArg>,
-}
-
-/// Generate a new login command for a user, for example to log in from another computer
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  skein user login anna\n  skein user login anna --valid-for 1h")]
-pub struct LoginArgs {
-    /// Name of the user
-    #[arg(add = ArgValueCompleter::new(completion::users))]
-    pub name: String,
-    /// How long the login command is valid [default: 1d]
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    pub valid_for: Option<Duration>,
-}
-
-/// Remove users and revoke all their tokens
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "remove", after_help = "Example:\n  skein user rm anna")]
-pub struct RmArgs {
-    /// User names
-    #[arg(required = true, add = ArgValueCompleter::new(completion::users))]
-    pub names: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -145,10 +136,10 @@ impl From<PrivilegeArg> for v1::Privilege {
 /// When the command fails.
 pub async fn run(app: &App, command: UserSubcommand) -> Result<()> {
     match command {
-        UserSubcommand::Ls(LsArgs {}) => app.print_list(&app.api.users().await?),
+        UserSubcommand::Ls => app.print_list(&app.api.users().await?),
         UserSubcommand::Add(args) => add(app, args).await,
-        UserSubcommand::Login(args) => print_login(app, &args.name, args.valid_for).await,
-        UserSubcommand::Rm(args) => each(app, &args.names, |name| async move {
+        UserSubcommand::Login { name, valid_for } => print_login(app, &name, valid_for).await,
+        UserSubcommand::Rm { names } => each(app, &names, |name| async move {
             app.api.delete_user(&name).await?;
             app.report(&format!("{name} removed\n"))
         })

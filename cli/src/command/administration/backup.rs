@@ -36,25 +36,31 @@ const SHOWN_RULES: usize = 10;
 #[derive(Debug, clap::Subcommand)]
 pub enum BackupCommand {
     Enable(schedule::EnableArgs),
-    Disable(schedule::DisableArgs),
+    /// Turn off the cluster's schedule for volume backups
+    ///
+    /// Existing backups are kept, and can be restored. Services with x-skein.backup.schedule keep that schedule.
+    #[command(after_help = "Example:\n  skein backup disable")]
+    Disable,
     Drill(drill::DrillArgs),
-    Save(SaveArgs),
-    Verify(VerifyArgs),
-    Ls(LsArgs),
-}
-
-/// Save the cluster state to a file
-///
-/// The file is encrypted if the cluster has a cluster key. Keep a copy of the key in a separate location, because the
-/// backup cannot be restored without it. Container volumes are not included.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    /// Save the cluster state to a file
+    ///
+    /// The file is encrypted if the cluster has a cluster key. Keep a copy of the key in a separate location, because
+    /// the backup cannot be restored without it. Container volumes are not included.
+    #[command(after_help = "\
 Examples:
   skein backup save cluster.backup
   skein backup save cluster.backup --stale   save from any running master, even without a leader")]
-pub struct SaveArgs {
-    /// Output file; an existing file is replaced only once the new backup is complete
-    pub file: PathBuf,
+    Save {
+        /// Output file; an existing file is replaced only once the new backup is complete
+        file: PathBuf,
+    },
+    Verify(VerifyArgs),
+    /// List the leader's scheduled backups
+    ///
+    /// With --stale, the master that receives the request lists its own backup directory. Once a week, the leader
+    /// verifies that the latest backup can be restored.
+    #[command(visible_alias = "list", after_help = "Example:\n  skein backup ls")]
+    Ls,
 }
 
 /// Verify that a backup is complete and restorable, and show its contents
@@ -73,24 +79,16 @@ pub struct VerifyArgs {
     pub cluster_key_file: Option<PathBuf>,
 }
 
-/// List the leader's scheduled backups
-///
-/// With --stale, the master that receives the request lists its own backup directory. Once a week, the leader verifies
-/// that the latest backup can be restored.
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "list", after_help = "Example:\n  skein backup ls")]
-pub struct LsArgs {}
-
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Enable(args) => Box::pin(schedule::enable(app, args)).await,
-        BackupCommand::Disable(_) => Box::pin(schedule::disable(app)).await,
+        BackupCommand::Disable => Box::pin(schedule::disable(app)).await,
         BackupCommand::Drill(args) => Box::pin(drill::run(app, args)).await,
-        BackupCommand::Save(args) => save(app, &args.file).await,
+        BackupCommand::Save { file } => save(app, &file).await,
         BackupCommand::Verify(args) => verify(app, &args).await,
-        BackupCommand::Ls(LsArgs {}) => list(app).await,
+        BackupCommand::Ls => list(app).await,
     }
 }
 

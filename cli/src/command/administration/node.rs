@@ -28,23 +28,10 @@ use crate::{
 /// List, inspect, drain, reboot, label, retire and remove nodes
 #[derive(Debug, clap::Subcommand)]
 pub enum NodeCommand {
-    Ls(LsArgs),
-    Ps(PsArgs),
-    Inspect(NodesArgs),
-    Drain(DrainArgs),
-    Activate(ActivateArgs),
-    Pause(PauseArgs),
-    Reboot(reboot::RebootArgs),
-    Label(LabelArgs),
-    Retire(retire::RetireArgs),
-    Rm(RmArgs),
-}
-
-/// List nodes
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "list",
-    after_help = "\
+    /// List nodes
+    #[command(
+        visible_alias = "list",
+        after_help = "\
 Examples:
   skein node ls
   skein node ls -o wide          also show platform, versions and labels
@@ -52,23 +39,77 @@ Examples:
 
 CPU-RESERVED and MEMORY-RESERVED show reserved / allocatable resources. For actual usage, run skein top.
 A degraded node is up, but containers do not work there as they should; skein doctor shows how to fix it."
-)]
-pub struct LsArgs {
-    /// Watch for changes and update the list
-    #[arg(long, short)]
-    pub watch: bool,
-}
+    )]
+    Ls {
+        /// Watch for changes and update the list
+        #[arg(long, short)]
+        watch: bool,
+    },
+    /// List the instances on a node
+    #[command(after_help = "Example:\n  skein node ps n1 --watch")]
+    Ps {
+        /// Name or ID of a node
+        #[arg(add = ArgValueCompleter::new(completion::nodes))]
+        node: String,
+        /// Watch for changes and update the list
+        #[arg(long, short)]
+        watch: bool,
+    },
+    Inspect(NodesArgs),
+    Drain(DrainArgs),
+    /// Make drained or paused nodes schedulable again
+    ///
+    /// Replicas that share a node spread out again. Use skein rebalance to move other instances.
+    #[command(visible_alias = "uncordon", after_help = "Example:\n  skein node activate n2")]
+    Activate {
+        #[command(flatten)]
+        nodes: NodesArgs,
+    },
+    /// Stop placing new instances on nodes; existing instances keep running
+    #[command(visible_alias = "cordon", after_help = "Example:\n  skein node pause n2")]
+    Pause {
+        #[command(flatten)]
+        nodes: NodesArgs,
+    },
+    Reboot(reboot::RebootArgs),
+    /// Set or remove node labels for use in placement constraints
+    #[command(after_help = "\
+Examples:
+  skein node label n1 zone=a disk=ssd
+  skein node label n1 disk-                remove a label
 
-/// List the instances on a node
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein node ps n1 --watch")]
-pub struct PsArgs {
-    /// Name or ID of a node
-    #[arg(add = ArgValueCompleter::new(completion::nodes))]
-    pub node: String,
-    /// Watch for changes and update the list
-    #[arg(long, short)]
-    pub watch: bool,
+In a Compose file: deploy.placement.constraints: [node.labels.zone == a]")]
+    Label {
+        /// Name or ID of a node
+        #[arg(add = ArgValueCompleter::new(completion::nodes))]
+        node: String,
+        /// KEY=VALUE sets a label, KEY- removes one
+        #[arg(required = true, value_name = "LABEL", value_parser = parse_label)]
+        labels: Vec<(String, Option<String>)>,
+    },
+    Retire(retire::RetireArgs),
+    /// Remove nodes from the cluster
+    ///
+    /// Without --force, a node cannot be removed while it is up, has instances, or holds the only copy of a local
+    /// volume. In a secured cluster, a removed node can rejoin only with a join token that is created after the
+    /// removal.
+    #[command(
+        visible_alias = "remove",
+        after_help = "\
+Examples:
+  skein node rm n2                         remove a node that is down and has no data
+  skein node rm n3 --force                 remove a node that has failed permanently
+
+To remove a node that works, use skein node retire."
+    )]
+    Rm {
+        #[command(flatten)]
+        nodes: NodesArgs,
+        /// Remove nodes even if they are up, have instances, or hold the only copy of data. Replicas with data there
+        /// wait for skein volume restore
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 /// Show detailed information about nodes
@@ -116,64 +157,6 @@ pub struct DrainArgs {
     pub wait: WaitArgs,
 }
 
-/// Make drained or paused nodes schedulable again
-///
-/// Replicas that share a node spread out again. Use skein rebalance to move other instances.
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "uncordon", after_help = "Example:\n  skein node activate n2")]
-pub struct ActivateArgs {
-    #[command(flatten)]
-    pub nodes: NodesArgs,
-}
-
-/// Stop placing new instances on nodes; existing instances keep running
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "cordon", after_help = "Example:\n  skein node pause n2")]
-pub struct PauseArgs {
-    #[command(flatten)]
-    pub nodes: NodesArgs,
-}
-
-/// Set or remove node labels for use in placement constraints
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  skein node label n1 zone=a disk=ssd
-  skein node label n1 disk-                remove a label
-
-In a Compose file: deploy.placement.constraints: [node.labels.zone == a]")]
-pub struct LabelArgs {
-    /// Name or ID of a node
-    #[arg(add = ArgValueCompleter::new(completion::nodes))]
-    pub node: String,
-    /// KEY=VALUE sets a label, KEY- removes one
-    #[arg(required = true, value_name = "LABEL", value_parser = parse_label)]
-    pub labels: Vec<(String, Option<String>)>,
-}
-
-/// Remove nodes from the cluster
-///
-/// Without --force, a node cannot be removed while it is up, has instances, or holds the only copy of a local volume.
-/// In a secured cluster, a removed node can rejoin only with a join token that is created after the removal.
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "remove",
-    after_help = "\
-Examples:
-  skein node rm n2                         remove a node that is down and has no data
-  skein node rm n3 --force                 remove a node that has failed permanently
-
-To remove a node that works, use skein node retire."
-)]
-pub struct RmArgs {
-    #[command(flatten)]
-    pub nodes: NodesArgs,
-    /// Remove nodes even if they are up, have instances, or hold the only copy of data. Replicas with data there wait for
-    /// skein volume restore
-    #[arg(long)]
-    pub force: bool,
-}
-
 fn parse_label(text: &str) -> Result<(String, Option<String>), String> {
     let label = match text.split_once('=') {
         Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
@@ -189,17 +172,17 @@ fn parse_label(text: &str) -> Result<(String, Option<String>), String> {
 /// When the command fails.
 pub async fn run(app: &App, command: NodeCommand) -> Result<()> {
     match command {
-        NodeCommand::Ls(args) => {
-            live::list(app, args.watch, RefreshTrigger::Nodes, || async {
+        NodeCommand::Ls { watch } => {
+            live::list(app, watch, RefreshTrigger::Nodes, || async {
                 let mut nodes = app.api.nodes().await?;
                 nodes.sort_by(|a, b| name(a).cmp(name(b)));
                 Ok(app.api.with_conditions(nodes).await)
             })
             .await
         }
-        NodeCommand::Ps(args) => {
-            live::list(app, args.watch, RefreshTrigger::Instances, || async {
-                let node = app.api.node(&args.node).await?;
+        NodeCommand::Ps { node, watch } => {
+            live::list(app, watch, RefreshTrigger::Instances, || async {
+                let node = app.api.node(&node).await?;
                 let mut found = app.api.instances("", &node.id).await?;
                 crate::command::workloads::service::sort(&mut found);
                 Ok(found)
@@ -214,23 +197,23 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<()> {
             }
         }
         NodeCommand::Drain(args) => drain(app, &args).await,
-        NodeCommand::Activate(args) => {
-            set(app, &args.nodes, Availability::Active, None, "active").await.map(|_| ())
+        NodeCommand::Activate { nodes } => {
+            set(app, &nodes, Availability::Active, None, "active").await.map(|_| ())
         }
-        NodeCommand::Pause(args) => {
-            set(app, &args.nodes, Availability::Paused, None, "paused").await.map(|_| ())
+        NodeCommand::Pause { nodes } => {
+            set(app, &nodes, Availability::Paused, None, "paused").await.map(|_| ())
         }
         NodeCommand::Reboot(args) => reboot::run(app, args).await,
         NodeCommand::Retire(args) => Box::pin(retire::run(app, args)).await,
-        NodeCommand::Label(args) => label(app, &args).await,
-        NodeCommand::Rm(args) => {
-            each(app, &args.nodes.nodes, |node| async move {
+        NodeCommand::Label { node, labels } => label(app, &node, &labels).await,
+        NodeCommand::Rm { nodes, force } => {
+            each(app, &nodes.nodes, |node| async move {
                 // Read before the removal, because the record of the node lists its volumes.
                 let known = app.api.node(&node).await.unwrap_or_default();
-                remove(app, &node, args.force).await?;
+                remove(app, &node, force).await?;
                 let members = app.api.status().await.unwrap_or_default().members;
                 let master = master_of(&known, &members);
-                let lost = if args.force { report_loss(app, known).await } else { String::new() };
+                let lost = if force { report_loss(app, known).await } else { String::new() };
                 app.report(&format!("{node} removed{lost}\n"))?;
                 if let Some(master) = master {
                     app.terminal.note(&format!(
@@ -418,10 +401,10 @@ async fn set(
     .await
 }
 
-async fn label(app: &App, args: &LabelArgs) -> Result<()> {
-    let node = app.api.node(&args.node).await?;
+async fn label(app: &App, node: &str, changes: &[(String, Option<String>)]) -> Result<()> {
+    let node = app.api.node(node).await?;
     let mut labels: HashMap<String, String> = node.labels.clone();
-    for (key, value) in &args.labels {
+    for (key, value) in changes {
         match value {
             Some(value) => labels.insert(key.clone(), value.clone()),
             None => labels.remove(key),

@@ -4,7 +4,6 @@ mod check;
 mod replace;
 
 use std::{
-    collections::HashMap,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -28,132 +27,111 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// Manage node pools, which add nodes when instances do not fit and delete idle nodes
 #[derive(Debug, clap::Subcommand)]
 pub enum PoolCommand {
-    Apply(ApplyArgs),
-    Ls(LsArgs),
-    Inspect(InspectArgs),
-    Check(check::CheckArgs),
-    Scale(ScaleArgs),
-    Replace(replace::ReplaceArgs),
-    History(HistoryArgs),
-    Simulate(SimulateArgs),
-    Rm(RmArgs),
-}
-
-/// Create or update pools from a file
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    /// Create or update pools from a file
+    #[command(after_help = "\
 Examples:
   skein pool apply -f pools.yaml
   skein pool apply -f pools.yaml --dry-run
 
 The file has the form pools: {NAME: {provider, min, max, template: {cpus, memory, labels}, ...}}. See docs/operate/pools.md.")]
-pub struct ApplyArgs {
-    /// Pool definition file, or - for standard input
-    #[arg(long, short, value_name = "FILE")]
-    pub file: PathBuf,
-    /// Validate the file without applying it
-    #[arg(long)]
-    pub dry_run: bool,
-}
-
-/// List pools
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "list",
-    after_help = "\
+    Apply {
+        /// Pool definition file, or - for standard input
+        #[arg(long, short, value_name = "FILE")]
+        file: PathBuf,
+        /// Validate the file without applying it
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// List pools
+    #[command(
+        visible_alias = "list",
+        after_help = "\
 Examples:
   skein pool ls
   skein pool ls -o json
 
 COST is the hourly price of one machine, and HOURLY the cost of all of the pool's machines.
 START is the measured time from requesting a node until it joins the cluster."
-)]
-pub struct LsArgs {}
-
-/// Show a pool's settings, its nodes and the reason for its current size
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein pool inspect burst")]
-pub struct InspectArgs {
-    /// Name or ID of a pool
-    #[arg(add = ArgValueCompleter::new(completion::pools))]
-    pub pool: String,
-}
-
-/// Temporarily set the number of nodes in a pool
-///
-/// While the override is active, the pool does not scale with demand. Nodes are drained before they are deleted.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    )]
+    Ls,
+    /// Show a pool's settings, its nodes and the reason for its current size
+    #[command(after_help = "Example:\n  skein pool inspect burst")]
+    Inspect {
+        /// Name or ID of a pool
+        #[arg(add = ArgValueCompleter::new(completion::pools))]
+        pool: String,
+    },
+    Check(check::CheckArgs),
+    /// Temporarily set the number of nodes in a pool
+    ///
+    /// While the override is active, the pool does not scale with demand. Nodes are drained before they are deleted.
+    #[command(after_help = "\
 Examples:
   skein pool scale burst 3
   skein pool scale burst 3 --for 2h
   skein pool scale burst --release          resume scaling with demand")]
-pub struct ScaleArgs {
-    /// Name or ID of a pool
-    #[arg(add = ArgValueCompleter::new(completion::pools))]
-    pub pool: String,
-    /// Number of nodes, between the pool's min and max
-    #[arg(required_unless_present = "release")]
-    pub nodes: Option<u32>,
-    /// How long to keep the pool at this size
-    #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration)]
-    pub hold: Duration,
-    /// Remove the override and resume scaling with demand
-    #[arg(long, conflicts_with = "nodes")]
-    pub release: bool,
-}
-
-/// List a pool's scaling actions and their reasons
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    Scale {
+        /// Name or ID of a pool
+        #[arg(add = ArgValueCompleter::new(completion::pools))]
+        pool: String,
+        /// Number of nodes, between the pool's min and max
+        #[arg(required_unless_present = "release")]
+        nodes: Option<u32>,
+        /// How long to keep the pool at this size
+        #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration)]
+        hold: Duration,
+        /// Remove the override and resume scaling with demand
+        #[arg(long, conflicts_with = "nodes")]
+        release: bool,
+    },
+    Replace(replace::ReplaceArgs),
+    /// List a pool's scaling actions and their reasons
+    #[command(after_help = "\
 Examples:
   skein pool history burst
   skein pool history burst --limit 5 -o json")]
-pub struct HistoryArgs {
-    /// Name or ID of a pool
-    #[arg(add = ArgValueCompleter::new(completion::pools))]
-    pub pool: String,
-    /// Number of actions to show, latest first; 0 shows all retained actions
-    #[arg(long, default_value = "0", value_name = "COUNT")]
-    pub limit: u32,
-}
-
-/// Simulate how pools would scale now, optionally with different pools or replica counts
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    History {
+        /// Name or ID of a pool
+        #[arg(add = ArgValueCompleter::new(completion::pools))]
+        pool: String,
+        /// Number of actions to show, latest first; 0 shows all retained actions
+        #[arg(long, default_value = "0", value_name = "COUNT")]
+        limit: u32,
+    },
+    /// Simulate how pools would scale now, optionally with different pools or replica counts
+    #[command(after_help = "\
 Examples:
   skein pool simulate
   skein pool simulate --scale shop_web=40
   skein pool simulate -f pools.yaml --scale shop_web=40")]
-pub struct SimulateArgs {
-    /// Use the pools in this file in place of existing pools with the same names
-    #[arg(long, short, value_name = "FILE")]
-    pub file: Option<PathBuf>,
-    /// Assume this replica count for a service (shop_web=40); can be repeated
-    #[arg(
-        long,
-        value_name = "SERVICE=REPLICAS",
-        value_parser = scale,
-        add = ArgValueCompleter::new(completion::services_to_scale)
+    Simulate {
+        /// Use the pools in this file in place of existing pools with the same names
+        #[arg(long, short, value_name = "FILE")]
+        file: Option<PathBuf>,
+        /// Assume this replica count for a service (shop_web=40); can be repeated
+        #[arg(
+            long,
+            value_name = "SERVICE=REPLICAS",
+            value_parser = scale,
+            add = ArgValueCompleter::new(completion::services_to_scale)
+        )]
+        scale: Vec<(String, u32)>,
+    },
+    /// Remove pools
+    ///
+    /// A pool that still has nodes cannot be removed. Set its min to 0 and wait for its nodes to be deleted.
+    #[command(
+        visible_alias = "remove",
+        after_help = "Examples:\n  skein pool rm burst\n  skein pool rm burst --force"
     )]
-    pub scale: Vec<(String, u32)>,
-}
-
-/// Remove pools
-///
-/// A pool that still has nodes cannot be removed. Set its min to 0 and wait for its nodes to be deleted.
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "remove",
-    after_help = "Examples:\n  skein pool rm burst\n  skein pool rm burst --force"
-)]
-pub struct RmArgs {
-    /// Names or IDs of pools
-    #[arg(required = true, add = ArgValueCompleter::new(completion::pools))]
-    pub pools: Vec<String>,
-    /// Remove pools even if they have nodes; the nodes remain, and the cluster no longer deletes them
-    #[arg(long)]
-    pub force: bool,
+    Rm {
+        /// Names or IDs of pools
+        #[arg(required = true, add = ArgValueCompleter::new(completion::pools))]
+        pools: Vec<String>,
+        /// Remove pools even if they have nodes; the nodes remain, and the cluster no longer deletes them
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 fn scale(text: &str) -> Result<(String, u32), String> {
@@ -165,26 +143,24 @@ fn scale(text: &str) -> Result<(String, u32), String> {
 /// When the command fails.
 pub async fn run(app: &App, command: PoolCommand) -> Result<()> {
     match command {
-        PoolCommand::Apply(args) => apply(app, args).await,
-        PoolCommand::Ls(LsArgs {}) => list(app).await,
+        PoolCommand::Apply { file, dry_run } => apply(app, &file, dry_run).await,
+        PoolCommand::Ls => list(app).await,
         PoolCommand::Check(args) => check::run(app, &args).await,
         PoolCommand::Replace(args) => replace::run(app, &args).await,
-        PoolCommand::Inspect(args) => app.print_one(&app.api.pool(&args.pool).await?),
-        PoolCommand::Scale(args) => {
-            let hold = if args.release { DEFAULT_HOLD } else { args.hold };
-            let pool = app.api.scale_pool(&args.pool, args.nodes, hold).await?;
-            let said = match args.nodes {
-                Some(nodes) => {
-                    format!("{} is held at {nodes} nodes for {}", args.pool, text::exact_duration(hold))
-                }
-                None => format!("{} has resumed scaling with demand", args.pool),
+        PoolCommand::Inspect { pool } => app.print_one(&app.api.pool(&pool).await?),
+        PoolCommand::Scale { pool: name, nodes, hold, release } => {
+            let hold = if release { DEFAULT_HOLD } else { hold };
+            let pool = app.api.scale_pool(&name, nodes, hold).await?;
+            let said = match nodes {
+                Some(nodes) => format!("{name} is held at {nodes} nodes for {}", text::exact_duration(hold)),
+                None => format!("{name} has resumed scaling with demand"),
             };
             app.print_done(&pool, &said)
         }
-        PoolCommand::History(args) => app.print_list(&app.api.pool_history(&args.pool, args.limit).await?),
-        PoolCommand::Simulate(args) => simulate(app, args).await,
-        PoolCommand::Rm(args) => each(app, &args.pools, |pool| async move {
-            app.api.delete_pool(&pool, args.force).await?;
+        PoolCommand::History { pool, limit } => app.print_list(&app.api.pool_history(&pool, limit).await?),
+        PoolCommand::Simulate { file, scale } => simulate(app, file, scale).await,
+        PoolCommand::Rm { pools, force } => each(app, &pools, |pool| async move {
+            app.api.delete_pool(&pool, force).await?;
             app.report(&format!("{pool} removed\n"))
         })
         .await
@@ -214,31 +190,27 @@ fn read(app: &App, file: &Path) -> Result<Vec<PoolSpec>> {
     compose::pools(&name, &text).map_err(Failure::File)
 }
 
-async fn apply(app: &App, args: ApplyArgs) -> Result<()> {
-    for spec in read(app, &args.file)? {
-        let answer = app.api.apply_pool(v1::PoolSpec::from(&spec), args.dry_run).await?;
-        let did = match (answer.created, args.dry_run) {
+async fn apply(app: &App, file: &Path, dry_run: bool) -> Result<()> {
+    for spec in read(app, file)? {
+        let answer = app.api.apply_pool(v1::PoolSpec::from(&spec), dry_run).await?;
+        let did = match (answer.created, dry_run) {
             (true, false) => "created",
             (false, false) => "applied",
             (true, true) => "would be created",
             (false, true) => "would be applied",
         };
         app.print_done(&answer.pool.unwrap_or_default(), &format!("pool {} {did}", spec.name))?;
-        if answer.created && !args.dry_run && spec.package.is_some() {
+        if answer.created && !dry_run && spec.package.is_some() {
             app.terminal.note(&format!("next: try one machine with skein pool check {}", spec.name));
         }
     }
     Ok(())
 }
 
-async fn simulate(app: &App, args: SimulateArgs) -> Result<()> {
-    let pools = match &args.file {
-        Some(file) => read(app, file)?,
-        None => Vec::new(),
-    };
+async fn simulate(app: &App, file: Option<PathBuf>, scale: Vec<(String, u32)>) -> Result<()> {
+    let pools = file.map(|file| read(app, &file)).transpose()?.unwrap_or_default();
     let pools = pools.iter().map(v1::PoolSpec::from).collect();
-    let replicas: HashMap<String, u32> = args.scale.into_iter().collect();
-    let answer = app.api.simulate_pools(pools, replicas).await?;
+    let answer = app.api.simulate_pools(pools, scale.into_iter().collect()).await?;
     app.print_list(&answer.pools)?;
     if matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && answer.unplaced > 0 {
         app.terminal.note(&format!("{} instances would still not fit on any node", answer.unplaced));

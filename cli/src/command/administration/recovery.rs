@@ -19,53 +19,44 @@ const NOT_OPEN: &str = "No recovery is in progress: the masters are operating no
 /// docs/recover/restore-cluster.md for the procedure.
 #[derive(Debug, clap::Subcommand)]
 pub enum RecoverySubcommand {
-    Ls(LsArgs),
-    Finish(FinishArgs),
-    Confirm(ConfirmArgs),
-    Rebuild(rebuild::RebuildArgs),
-}
-
-/// List differences from the backup and how skein recovery finish would resolve them
-///
-/// Containers that match the backup are not listed.
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "list", after_help = "Example:\n  skein recovery ls")]
-pub struct LsArgs {}
-
-/// Adopt running containers into their services and finish the recovery
-///
-/// The command fails if it would remove a container that does not belong to a known service, or open a route or
-/// port more widely than the nodes do now.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    /// List differences from the backup and how skein recovery finish would resolve them
+    ///
+    /// Containers that match the backup are not listed.
+    #[command(visible_alias = "list", after_help = "Example:\n  skein recovery ls")]
+    Ls,
+    /// Adopt running containers into their services and finish the recovery
+    ///
+    /// The command fails if it would remove a container that does not belong to a known service, or open a route or
+    /// port more widely than the nodes do now.
+    #[command(after_help = "\
 Examples:
   skein recovery finish
   skein recovery finish --discard   finish even if skein recovery ls shows that containers would be lost")]
-pub struct FinishArgs {
-    /// Finish even if containers would be lost
-    #[arg(long)]
-    pub discard: bool,
-    /// Finish even if routes or ports would admit clients that the nodes now reject
-    #[arg(long)]
-    pub reopen: bool,
+    Finish {
+        /// Finish even if containers would be lost
+        #[arg(long)]
+        discard: bool,
+        /// Finish even if routes or ports would admit clients that the nodes now reject
+        #[arg(long)]
+        reopen: bool,
+    },
+    /// Make the tokens and console sessions of a restored state valid again
+    ///
+    /// A restore suspends them, because some may have been revoked since the backup. Review skein user ls and skein
+    /// token ls, revoke those again, and then run this command as root on a master, during or after the recovery.
+    #[command(after_help = "Example:\n  skein recovery confirm")]
+    Confirm,
+    Rebuild(rebuild::RebuildArgs),
 }
-
-/// Make the tokens and console sessions of a restored state valid again
-///
-/// A restore suspends them, because some may have been revoked since the backup. Review skein user ls and skein token
-/// ls, revoke those again, and then run this command as root on a master, during or after the recovery.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein recovery confirm")]
-pub struct ConfirmArgs {}
 
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: RecoverySubcommand) -> Result<()> {
     match command {
-        RecoverySubcommand::Ls(LsArgs {}) => list(app).await,
-        RecoverySubcommand::Finish(FinishArgs { discard, reopen }) => finish(app, discard, reopen).await,
+        RecoverySubcommand::Ls => list(app).await,
+        RecoverySubcommand::Finish { discard, reopen } => finish(app, discard, reopen).await,
         RecoverySubcommand::Rebuild(args) => Box::pin(rebuild::run(app, &args)).await,
-        RecoverySubcommand::Confirm(ConfirmArgs {}) => {
+        RecoverySubcommand::Confirm => {
             let count = app.api.confirm_tokens().await?;
             app.report(&format!("{} confirmed.\n", text::count(count as usize, "token")))
         }

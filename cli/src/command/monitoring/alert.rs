@@ -26,48 +26,50 @@ use crate::{
 /// List alerts and manage alert rules, receivers and silences
 #[derive(Debug, clap::Subcommand)]
 pub enum AlertCommand {
-    Ls(LsArgs),
-    Rules(RulesArgs),
-    Add(add::AddArgs),
-    Rm(remove::RmArgs),
-    Apply(ApplyArgs),
-    Config(ConfigArgs),
-    Test(TestArgs),
-    #[command(subcommand, visible_alias = "silences")]
-    Silence(SilenceCommand),
-}
-
-/// List pending, firing and recently resolved alerts
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "list",
-    after_help = "\
+    /// List pending, firing and recently resolved alerts
+    #[command(
+        visible_alias = "list",
+        after_help = "\
 Examples:
   skein alert ls
   skein alert ls --firing
   skein alert ls severity=critical 'service=~\"shop_.*\"'
   skein alert ls -o json"
-)]
-pub struct LsArgs {
-    /// Filter by label: name=value, name!=value, name=~"pattern", name!~"pattern"
-    #[arg(value_name = "MATCHER")]
-    pub matchers: Vec<String>,
-    /// Show only firing alerts that are neither silenced nor inhibited
-    #[arg(long)]
-    pub firing: bool,
-}
-
-/// List the active alert rules, including the default rules, and the receivers
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    )]
+    Ls {
+        /// Filter by label: name=value, name!=value, name=~"pattern", name!~"pattern"
+        #[arg(value_name = "MATCHER")]
+        matchers: Vec<String>,
+        /// Show only firing alerts that are neither silenced nor inhibited
+        #[arg(long)]
+        firing: bool,
+    },
+    /// List the active alert rules, including the default rules, and the receivers
+    #[command(after_help = "\
 Examples:
   skein alert rules
   skein alert rules -o wide       also show the expressions
   skein alert rules NodeDown -o yaml")]
-pub struct RulesArgs {
-    /// Show only these rules
-    #[arg(value_name = "RULE")]
-    pub rules: Vec<String>,
+    Rules {
+        /// Show only these rules
+        #[arg(value_name = "RULE")]
+        rules: Vec<String>,
+    },
+    Add(add::AddArgs),
+    Rm(remove::RmArgs),
+    Apply(ApplyArgs),
+    /// Print the alert configuration in the format that skein alert apply reads
+    #[command(after_help = "Example:\n  skein alert config > alerts.yaml")]
+    Config,
+    /// Send a test alert to receivers and report whether it was delivered
+    #[command(after_help = "Example:\n  skein alert test pager")]
+    Test {
+        /// Receiver names
+        #[arg(required = true)]
+        receivers: Vec<String>,
+    },
+    #[command(subcommand, visible_alias = "silences")]
+    Silence(SilenceCommand),
 }
 
 /// Replace the alert rules, routes, receivers and inhibitions from a file
@@ -91,87 +93,64 @@ pub struct ApplyArgs {
     pub etag: String,
 }
 
-/// Print the alert configuration in the format that skein alert apply reads
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein alert config > alerts.yaml")]
-pub struct ConfigArgs {}
-
-/// Send a test alert to receivers and report whether it was delivered
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein alert test pager")]
-pub struct TestArgs {
-    /// Receiver names
-    #[arg(required = true)]
-    pub receivers: Vec<String>,
-}
-
 /// Silence alerts for a limited time
 #[derive(Debug, clap::Subcommand)]
 pub enum SilenceCommand {
-    Add(SilenceAddArgs),
-    Ls(SilenceLsArgs),
-    Expire(SilenceExpireArgs),
-}
-
-/// Suppress notifications for alerts that match all the given matchers
-///
-/// Silenced alerts are still evaluated and listed. Receivers that were already notified of an alert are still notified
-/// when it resolves.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    /// Suppress notifications for alerts that match all the given matchers
+    ///
+    /// Silenced alerts are still evaluated and listed. Receivers that were already notified of an alert are still
+    /// notified when it resolves.
+    #[command(after_help = "\
 Examples:
   skein alert silence add node=n3 --for 2h --comment 'new disks'
   skein alert silence add alertname=ServiceBelowDesired 'service=~\"shop_.*\"' --for 30m")]
-pub struct SilenceAddArgs {
-    /// Label matcher: name=value, name!=value, name=~"pattern", name!~"pattern"
-    #[arg(required = true, value_name = "MATCHER")]
-    pub matchers: Vec<String>,
-    /// Duration of the silence
-    #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
-    pub lasts: Duration,
-    /// Reason for the silence, shown in lists
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub comment: String,
-    /// Author of the silence, shown in lists [default: your username]
-    #[arg(long, env = "USER", default_value = "", hide_default_value = true, hide_env_values = true)]
-    pub author: String,
-}
-
-/// List silences, including recently expired ones
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "list", after_help = "Example:\n  skein alert silence ls")]
-pub struct SilenceLsArgs {
-    /// Show only active and upcoming silences
-    #[arg(long)]
-    pub active: bool,
-}
-
-/// Expire silences immediately
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein alert silence expire 0a1b2c3d4e5f6")]
-pub struct SilenceExpireArgs {
-    /// Silence IDs
-    #[arg(required = true)]
-    pub silences: Vec<String>,
+    Add {
+        /// Label matcher: name=value, name!=value, name=~"pattern", name!~"pattern"
+        #[arg(required = true, value_name = "MATCHER")]
+        matchers: Vec<String>,
+        /// Duration of the silence
+        #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
+        lasts: Duration,
+        /// Reason for the silence, shown in lists
+        #[arg(long, default_value = "", hide_default_value = true)]
+        comment: String,
+        /// Author of the silence, shown in lists [default: your username]
+        #[arg(long, env = "USER", default_value = "", hide_default_value = true, hide_env_values = true)]
+        author: String,
+    },
+    /// List silences, including recently expired ones
+    #[command(visible_alias = "list", after_help = "Example:\n  skein alert silence ls")]
+    Ls {
+        /// Show only active and upcoming silences
+        #[arg(long)]
+        active: bool,
+    },
+    /// Expire silences immediately
+    #[command(after_help = "Example:\n  skein alert silence expire 0a1b2c3d4e5f6")]
+    Expire {
+        /// Silence IDs
+        #[arg(required = true)]
+        silences: Vec<String>,
+    },
 }
 
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: AlertCommand) -> Result<()> {
     match command {
-        AlertCommand::Ls(args) => {
-            let mut found = app.api.alerts(args.matchers).await?;
-            if args.firing {
+        AlertCommand::Ls { matchers, firing } => {
+            let mut found = app.api.alerts(matchers).await?;
+            if firing {
                 found.retain(is_firing_unmuted);
             }
             found.sort_by_key(|alert| (rank(alert), name(alert), alert.labels.get("service").cloned()));
             app.print_list(&found)
         }
-        AlertCommand::Rules(args) => rules(app, &args.rules).await,
+        AlertCommand::Rules { rules: wanted } => rules(app, &wanted).await,
         AlertCommand::Add(args) => add::run(app, args).await,
         AlertCommand::Rm(args) => remove::run(app, &args).await,
         AlertCommand::Apply(args) => apply(app, args).await,
-        AlertCommand::Config(ConfigArgs {}) => {
+        AlertCommand::Config => {
             let (config, _) = app.api.alert_config().await?;
             let config = AlertConfig::try_from(config).map_err(|found| Failure::Failed(found.to_string()))?;
             let document = alerts::print(&config);
@@ -181,7 +160,7 @@ pub async fn run(app: &App, command: AlertCommand) -> Result<()> {
             };
             Ok(app.terminal.print(&text)?)
         }
-        AlertCommand::Test(args) => each(app, &args.receivers, |receiver| async move {
+        AlertCommand::Test { receivers } => each(app, &receivers, |receiver| async move {
             match app.api.test_receiver(&receiver).await? {
                 problem if problem.is_empty() => app.report(&format!("{receiver} received the test alert\n")),
                 problem => Err(failed!("failed to deliver the test alert: {problem}")),
@@ -266,29 +245,21 @@ async fn apply(app: &App, args: ApplyArgs) -> Result<()> {
 
 async fn silence(app: &App, command: SilenceCommand) -> Result<()> {
     match command {
-        SilenceCommand::Add(args) => {
-            let silence = v1::Silence {
-                matchers: args.matchers,
-                author: args.author,
-                comment: args.comment,
-                ..v1::Silence::default()
-            };
-            let made = app.api.create_silence(silence, duration_to_wire(args.lasts)).await?;
-            app.print_done(
-                &made,
-                &format!("silence {} expires in {}", made.id, text::exact_duration(args.lasts)),
-            )
+        SilenceCommand::Add { matchers, lasts, comment, author } => {
+            let silence = v1::Silence { matchers, author, comment, ..v1::Silence::default() };
+            let made = app.api.create_silence(silence, duration_to_wire(lasts)).await?;
+            app.print_done(&made, &format!("silence {} expires in {}", made.id, text::exact_duration(lasts)))
         }
-        SilenceCommand::Ls(args) => {
+        SilenceCommand::Ls { active } => {
             let mut silences = app.api.silences().await?;
-            if args.active {
+            if active {
                 let now = text::now();
                 silences.retain(|one| text::instant(one.ends_at.as_ref()).is_some_and(|ends| ends > now));
             }
             silences.sort_by_key(|one| std::cmp::Reverse(one.ends_at.map(|at| (at.seconds, at.nanos))));
             app.print_list(&silences)
         }
-        SilenceCommand::Expire(args) => each(app, &args.silences, |id| async move {
+        SilenceCommand::Expire { silences } => each(app, &silences, |id| async move {
             app.api.expire_silence(&id).await?;
             app.report(&format!("silence {id} expired\n"))
         })

@@ -26,8 +26,27 @@ const MINUTE: Duration = Duration::from_mins(1);
 #[derive(Debug, clap::Subcommand)]
 pub enum AutoscaleCommand {
     Status(StatusArgs),
-    History(HistoryArgs),
-    Explain(ExplainArgs),
+    /// List the scaling decisions for a service, latest first, and chart its load over the last day
+    #[command(
+        after_help = "Examples:\n  skein autoscale history shop_web\n  skein autoscale history shop_web -o json"
+    )]
+    History {
+        /// Name or ID of a service with an autoscale policy
+        #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+        service: String,
+    },
+    /// Explain a service's current number of instances and what would change it
+    #[command(
+        after_help = "Examples:\n  skein autoscale explain shop_web\n  skein autoscale explain shop_web --last-change"
+    )]
+    Explain {
+        /// Name or ID of a service with an autoscale policy
+        #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+        service: String,
+        /// Explain the last decision that scaled the service instead of the current decision
+        #[arg(long)]
+        last_change: bool,
+    },
 }
 
 /// Show services with an autoscale policy; for a single service, also chart the last few minutes
@@ -52,38 +71,18 @@ pub struct StatusArgs {
     repeat: super::top::RefreshArgs,
 }
 
-/// List the scaling decisions for a service, latest first, and chart its load over the last day
-#[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Examples:\n  skein autoscale history shop_web\n  skein autoscale history shop_web -o json"
-)]
-pub struct HistoryArgs {
-    /// Name or ID of a service with an autoscale policy
-    #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
-    service: String,
-}
-
-/// Explain a service's current number of instances and what would change it
-#[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Examples:\n  skein autoscale explain shop_web\n  skein autoscale explain shop_web --last-change"
-)]
-pub struct ExplainArgs {
-    /// Name or ID of a service with an autoscale policy
-    #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
-    service: String,
-    /// Explain the last decision that scaled the service instead of the current decision
-    #[arg(long)]
-    last_change: bool,
-}
-
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: AutoscaleCommand) -> Result<()> {
     match command {
         AutoscaleCommand::Status(args) => status(app, &args).await,
-        AutoscaleCommand::History(args) => history(app, &args).await,
-        AutoscaleCommand::Explain(args) => explain(app, &args).await,
+        AutoscaleCommand::History { service } => history(app, &service).await,
+        AutoscaleCommand::Explain { service, last_change } => {
+            let answer = app.api.explain_autoscale(&service, last_change).await?;
+            let value = json::of_message("ExplainAutoscaleResponse", &answer);
+            let text = document(app.format, &value, || answer.sentences.join("\n") + "\n");
+            Ok(app.terminal.print(&text)?)
+        }
     }
 }
 
@@ -116,8 +115,8 @@ fn caption(bars: &[Bar], bar: Duration) -> String {
     format!("instances over the last {}", text::exact_duration(bar.saturating_mul(shown)))
 }
 
-async fn history(app: &App, args: &HistoryArgs) -> Result<()> {
-    let answer = app.api.autoscale_decisions(&args.service).await?;
+async fn history(app: &App, service: &str) -> Result<()> {
+    let answer = app.api.autoscale_decisions(service).await?;
     if !is_table(app.format) {
         let value = json::of_message("ListDecisionsResponse", &answer);
         let text = if app.format == OutputFormat::Yaml { yaml::render(&value) } else { pretty(&value) };
@@ -134,13 +133,6 @@ async fn history(app: &App, args: &HistoryArgs) -> Result<()> {
         })
         .collect();
     Ok(app.terminal.print(&chart::bar_chart(&bars, 1.0, &caption(&bars, 20 * MINUTE)))?)
-}
-
-async fn explain(app: &App, args: &ExplainArgs) -> Result<()> {
-    let answer = app.api.explain_autoscale(&args.service, args.last_change).await?;
-    let value = json::of_message("ExplainAutoscaleResponse", &answer);
-    let text = document(app.format, &value, || answer.sentences.join("\n") + "\n");
-    Ok(app.terminal.print(&text)?)
 }
 
 struct AutoscaledService(AutoscaleStatus);

@@ -23,7 +23,16 @@ const DEFAULT_RANGE: Duration = Duration::from_mins(15);
 #[derive(Debug, clap::Subcommand)]
 pub enum MetricsCommand {
     Query(QueryArgs),
-    Ls(LsArgs),
+    /// List metrics and their descriptions
+    #[command(
+        visible_alias = "list",
+        after_help = "Examples:\n  skein metrics ls\n  skein metrics ls memory -o wide       also show their labels"
+    )]
+    Ls {
+        /// Show only metrics whose name or description contains this word
+        #[arg(value_name = "WORD", default_value = "", hide_default_value = true)]
+        word: String,
+    },
 }
 
 /// Evaluate an expression over a time range
@@ -78,26 +87,14 @@ impl QueryTime {
     }
 }
 
-/// List metrics and their descriptions
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "list",
-    after_help = "Examples:\n  skein metrics ls\n  skein metrics ls memory -o wide       also show their labels"
-)]
-pub struct LsArgs {
-    /// Show only metrics whose name or description contains this word
-    #[arg(value_name = "WORD", default_value = "", hide_default_value = true)]
-    pub word: String,
-}
-
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: MetricsCommand) -> Result<()> {
     match command {
         MetricsCommand::Query(args) => query(app, &args).await,
-        MetricsCommand::Ls(args) => {
+        MetricsCommand::Ls { word } => {
             let mut found = app.api.metric_names().await?;
-            let word = args.word.to_lowercase();
+            let word = word.to_lowercase();
             found.retain(|one| one.name.contains(&word) || one.help.to_lowercase().contains(&word));
             app.print_list(&found)
         }

@@ -42,49 +42,40 @@ pub struct TopArgs {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum TopCommand {
-    Nodes(NodesArgs),
-    Services(ServicesArgs),
-    Instances(InstancesArgs),
-}
-
-/// Show the resource usage of nodes
-///
-/// PRESSURE is the share of time that processes spent waiting for CPU/memory/disk.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  skein top nodes --watch\n  skein top nodes -o wide")]
-pub struct NodesArgs {
-    #[command(flatten)]
-    pub repeat: RefreshArgs,
-}
-
-/// Show the resource usage and request metrics of services
-///
-/// REQ/S includes rejected and queued requests. P95 is the 95th percentile latency. ERRORS is the share of requests
-/// that failed, excluding client errors. For protocols other than HTTP, connections count as requests.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  skein top services --watch\n  skein top services -o wide")]
-pub struct ServicesArgs {
-    #[command(flatten)]
-    pub repeat: RefreshArgs,
-}
-
-/// Show the resource usage of containers
-///
-/// THROTTLED is the share of time that a runnable container was held back by its CPU limit.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein top instances --service shop_web --watch")]
-pub struct InstancesArgs {
-    /// Show only instances of this service (name or ID)
-    #[arg(
-        long,
-        value_name = "SERVICE",
-        default_value = "",
-        hide_default_value = true,
-        add = ArgValueCompleter::new(completion::services)
-    )]
-    pub service: String,
-    #[command(flatten)]
-    pub repeat: RefreshArgs,
+    /// Show the resource usage of nodes
+    ///
+    /// PRESSURE is the share of time that processes spent waiting for CPU/memory/disk.
+    #[command(after_help = "Examples:\n  skein top nodes --watch\n  skein top nodes -o wide")]
+    Nodes {
+        #[command(flatten)]
+        repeat: RefreshArgs,
+    },
+    /// Show the resource usage and request metrics of services
+    ///
+    /// REQ/S includes rejected and queued requests. P95 is the 95th percentile latency. ERRORS is the share of requests
+    /// that failed, excluding client errors. For protocols other than HTTP, connections count as requests.
+    #[command(after_help = "Examples:\n  skein top services --watch\n  skein top services -o wide")]
+    Services {
+        #[command(flatten)]
+        repeat: RefreshArgs,
+    },
+    /// Show the resource usage of containers
+    ///
+    /// THROTTLED is the share of time that a runnable container was held back by its CPU limit.
+    #[command(after_help = "Example:\n  skein top instances --service shop_web --watch")]
+    Instances {
+        /// Show only instances of this service (name or ID)
+        #[arg(
+            long,
+            value_name = "SERVICE",
+            default_value = "",
+            hide_default_value = true,
+            add = ArgValueCompleter::new(completion::services)
+        )]
+        service: String,
+        #[command(flatten)]
+        repeat: RefreshArgs,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -101,16 +92,16 @@ pub struct RefreshArgs {
 /// When the command fails.
 pub async fn run(app: &App, args: TopArgs) -> Result<()> {
     match args.what {
-        Some(TopCommand::Nodes(args)) => repeat(app, &args.repeat, || node::fetch(app)).await,
-        Some(TopCommand::Services(args)) => repeat(app, &args.repeat, || service::fetch(app)).await,
-        Some(TopCommand::Instances(args)) => {
-            repeat(app, &args.repeat, || instance::fetch(app, &args.service)).await
+        Some(TopCommand::Nodes { repeat }) => list(app, &repeat, || node::fetch(app)).await,
+        Some(TopCommand::Services { repeat }) => list(app, &repeat, || service::fetch(app)).await,
+        Some(TopCommand::Instances { service, repeat }) => {
+            list(app, &repeat, || instance::fetch(app, &service)).await
         }
         None => all(app).await,
     }
 }
 
-async fn repeat<T, F, Fut>(app: &App, repeat: &RefreshArgs, fetch: F) -> Result<()>
+async fn list<T, F, Fut>(app: &App, repeat: &RefreshArgs, fetch: F) -> Result<()>
 where
     T: TableRow,
     F: Fn() -> Fut,

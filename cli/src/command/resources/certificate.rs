@@ -21,47 +21,41 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// Show and renew TLS certificates
 #[derive(Debug, clap::Subcommand)]
 pub enum CertificateCommand {
-    Ls(LsArgs),
-    Renew(RenewArgs),
-}
-
-/// List certificates with their state, expiry and last error
-///
-/// NODES counts the connected nodes that serve the current certificate.
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "list",
-    after_help = "\
+    /// List certificates with their state, expiry and last error
+    ///
+    /// NODES counts the connected nodes that serve the current certificate.
+    #[command(
+        visible_alias = "list",
+        after_help = "\
 Examples:
   skein certificate ls
   skein certificate ls shop.example -o yaml   show what each node serves"
-)]
-pub struct LsArgs {
-    /// Show only this host
-    pub host: Option<String>,
-    /// Watch for changes and update the list
-    #[arg(long, short)]
-    pub watch: bool,
-}
-
-/// Order a new automatic certificate now
-///
-/// Renewal is automatic. Use this command to replace a private key, or to retry after you have fixed an error. Each
-/// order counts toward the certificate authority's rate limits.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein certificate renew shop.example")]
-pub struct RenewArgs {
-    /// A host with tls: auto
-    pub host: String,
-    #[command(flatten)]
-    pub wait: WaitArgs,
+    )]
+    Ls {
+        /// Show only this host
+        host: Option<String>,
+        /// Watch for changes and update the list
+        #[arg(long, short)]
+        watch: bool,
+    },
+    /// Order a new automatic certificate now
+    ///
+    /// Renewal is automatic. Use this command to replace a private key, or to retry after you have fixed an error. Each
+    /// order counts toward the certificate authority's rate limits.
+    #[command(after_help = "Example:\n  skein certificate renew shop.example")]
+    Renew {
+        /// A host with tls: auto
+        host: String,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
 }
 
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: CertificateCommand) -> Result<()> {
     match command {
-        CertificateCommand::Ls(LsArgs { host, watch }) => {
+        CertificateCommand::Ls { host, watch } => {
             live::list(app, watch, RefreshTrigger::Every(POLL_EVERY * 4), || async {
                 let mut certificates = app.api.certificates().await?;
                 certificates
@@ -70,7 +64,7 @@ pub async fn run(app: &App, command: CertificateCommand) -> Result<()> {
             })
             .await
         }
-        CertificateCommand::Renew(RenewArgs { host, wait }) => {
+        CertificateCommand::Renew { host, wait } => {
             let host = host.to_lowercase();
             app.api.renew_certificate(host.clone()).await?;
             if wait.detach {

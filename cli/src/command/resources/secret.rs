@@ -19,54 +19,45 @@ use crate::{
 /// Manage secrets (passwords and keys that containers read as files)
 #[derive(Debug, clap::Subcommand)]
 pub enum SecretCommand {
-    Ls(LsArgs),
-    Set(SetArgs),
-    Rm(RmArgs),
-}
-
-/// List secrets; their contents are never shown
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "list", after_help = "Example:\n  skein secret ls")]
-pub struct LsArgs {}
-
-/// Create a secret or add a new version of it
-///
-/// The content is read from a file or from standard input. In a terminal, skein prompts for it without echoing it. A
-/// new version is rolled out to the services that use the secret.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    /// List secrets; their contents are never shown
+    #[command(visible_alias = "list", after_help = "Example:\n  skein secret ls")]
+    Ls,
+    /// Create a secret or add a new version of it
+    ///
+    /// The content is read from a file or from standard input. In a terminal, skein prompts for it without echoing it.
+    /// A new version is rolled out to the services that use the secret.
+    #[command(after_help = "\
 Examples:
   skein secret set db_password
   skein secret set tls.key ./tls.key
   openssl rand -hex 32 | skein secret set session_key")]
-pub struct SetArgs {
-    /// Name of the secret, unique in the cluster
-    #[arg(add = ArgValueCompleter::new(completion::secrets))]
-    pub name: String,
-    /// File to read the content from, or - for standard input; at most 500 KiB
-    #[arg(default_value = "-", hide_default_value = true)]
-    pub file: PathBuf,
-    /// Set a label on the secret; can be repeated
-    #[arg(long, value_name = "NAME=VALUE")]
-    pub label: Vec<String>,
-}
-
-/// Remove secrets that are not in use
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "remove", after_help = "Example:\n  skein secret rm db_password")]
-pub struct RmArgs {
-    /// Secret names
-    #[arg(required = true, add = ArgValueCompleter::new(completion::secrets))]
-    pub names: Vec<String>,
+    Set {
+        /// Name of the secret, unique in the cluster
+        #[arg(add = ArgValueCompleter::new(completion::secrets))]
+        name: String,
+        /// File to read the content from, or - for standard input; at most 500 KiB
+        #[arg(default_value = "-", hide_default_value = true)]
+        file: PathBuf,
+        /// Set a label on the secret; can be repeated
+        #[arg(long, value_name = "NAME=VALUE")]
+        label: Vec<String>,
+    },
+    /// Remove secrets that are not in use
+    #[command(visible_alias = "remove", after_help = "Example:\n  skein secret rm db_password")]
+    Rm {
+        /// Secret names
+        #[arg(required = true, add = ArgValueCompleter::new(completion::secrets))]
+        names: Vec<String>,
+    },
 }
 
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: SecretCommand) -> Result<()> {
     match command {
-        SecretCommand::Ls(LsArgs {}) => app.print_list(&app.api.secrets().await?),
-        SecretCommand::Set(args) => set(app, args).await,
-        SecretCommand::Rm(args) => each(app, &args.names, |name| async move {
+        SecretCommand::Ls => app.print_list(&app.api.secrets().await?),
+        SecretCommand::Set { name, file, label } => set(app, &name, &file, &label).await,
+        SecretCommand::Rm { names } => each(app, &names, |name| async move {
             app.api.delete_secret(&name).await?;
             app.report(&format!("{name} removed\n"))
         })
@@ -75,14 +66,14 @@ pub async fn run(app: &App, command: SecretCommand) -> Result<()> {
     }
 }
 
-async fn set(app: &App, args: SetArgs) -> Result<()> {
-    let what = format!("value for {}", args.name);
-    let content = read_secret_input(app, &args.file, &what, MAX_SECRET_BYTES as u64).await?;
+async fn set(app: &App, name: &str, file: &Path, label: &[String]) -> Result<()> {
+    let what = format!("value for {name}");
+    let content = read_secret_input(app, file, &what, MAX_SECRET_BYTES as u64).await?;
     if content.is_empty() {
-        return Err(usage!("{}: the content is empty, so nothing was changed", args.name));
+        return Err(usage!("{name}: the content is empty, so nothing was changed"));
     }
-    let labels = parse_labels(&args.label);
-    let (secret, changed) = app.api.set_secret(&args.name, labels, content, false).await?;
+    let labels = parse_labels(label);
+    let (secret, changed) = app.api.set_secret(name, labels, content, false).await?;
     if secret.rollout_pending {
         app.terminal.print_stderr(&format!(
             "warning: {} is not in use yet, because the certificate and its key do not match: set the other one, or \

@@ -36,40 +36,72 @@ const LISTED_WITHIN: Duration = Duration::from_secs(10);
 /// By default, all volumes are backed up every hour; see docs/operate/volume-backups.md.
 #[derive(Debug, clap::Subcommand)]
 pub enum VolumeSubcommand {
-    Ls(LsArgs),
-    Inspect(InspectArgs),
+    /// List the volumes on all nodes
+    ///
+    /// The table also has the host paths with data. COPIES counts the volume's node, and the other nodes or the outside
+    /// storage with its last backup. The last restore drill of each stack follows the table.
+    #[command(
+        visible_alias = "list",
+        after_help = "Examples:\n  skein volume ls\n  skein volume ls --node n1"
+    )]
+    Ls {
+        /// Show only volumes on this node
+        #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
+        node: Option<String>,
+    },
+    /// Show detailed information about a volume
+    #[command(after_help = "Example:\n  skein volume inspect shop_data")]
+    Inspect {
+        #[command(flatten)]
+        volume: VolumeArgs,
+    },
     Rm(RmArgs),
     Prune(PruneArgs),
     Copy(CopyArgs),
     Move(MoveArgs),
-    Promote(PromoteArgs),
-    Backup(BackupArgs),
+    /// Continue with the remaining copy of a replicated volume
+    ///
+    /// A standby that is in sync takes over automatically. Use this command only if a node is lost, and skein volume ls
+    /// advises it. When that node returns, its copy is overwritten.
+    #[command(after_help = "Example:\n  skein volume promote shop_data --accept-data-loss")]
+    Promote {
+        /// Name of the volume; the stack's other replicated volumes follow it
+        name: String,
+        /// Give up the writes that only the lost node has
+        #[arg(long, required = true)]
+        accept_data_loss: bool,
+    },
+    /// Back up the volumes of a replica, a service or a whole stack
+    #[command(after_help = "Examples:\n  skein volume backup shop_db\n  skein volume backup shop_db.1")]
+    Backup {
+        /// Stack, service, or a replica such as db.1
+        #[arg(add = ArgValueCompleter::new(completion::services_and_instances))]
+        target: String,
+        /// Back up new volumes even though backups of earlier data exist; retention then also deletes those. After
+        /// a rebuild, this resumes all backups
+        #[arg(long)]
+        fresh_start: bool,
+    },
     Backups(BackupsArgs),
     Restore(RestoreArgs),
     Forget(ForgetArgs),
-    Verify(VerifyArgs),
-    Tasks(TasksArgs),
-    Cancel(CancelArgs),
-}
-
-/// List the volumes on all nodes
-///
-/// The table also has the host paths with data. COPIES counts the volume's node, and the other nodes or the outside
-/// storage with its last backup. The last restore drill of each stack follows the table.
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "list", after_help = "Examples:\n  skein volume ls\n  skein volume ls --node n1")]
-pub struct LsArgs {
-    /// Show only volumes on this node
-    #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
-    pub node: Option<String>,
-}
-
-/// Show detailed information about a volume
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein volume inspect shop_data")]
-pub struct InspectArgs {
-    #[command(flatten)]
-    pub volume: VolumeArgs,
+    /// Check that the backups can be restored
+    ///
+    /// Checks that no backup lacks data, and reads back a sample of each replica's latest backup. The masters also do
+    /// this once a day.
+    #[command(after_help = "Example:\n  skein volume verify")]
+    Verify,
+    /// List running and recent backups, restores, copies, prunes and verifications
+    #[command(after_help = "Example:\n  skein volume tasks")]
+    Tasks,
+    /// Cancel a task
+    ///
+    /// A replica that was stopped or paused for the task resumes, unless a restore may already have changed its data.
+    #[command(after_help = "Example:\n  skein volume cancel 3k7q")]
+    Cancel {
+        /// Task ID or ID prefix, as shown by skein volume tasks
+        id: String,
+    },
 }
 
 /// Delete a volume and its contents
@@ -120,33 +152,6 @@ pub struct CopyArgs {
     pub while_used: bool,
 }
 
-/// Continue with the remaining copy of a replicated volume
-///
-/// A standby that is in sync takes over automatically. Use this command only if a node is lost, and skein volume ls
-/// advises it. When that node returns, its copy is overwritten.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein volume promote shop_data --accept-data-loss")]
-pub struct PromoteArgs {
-    /// Name of the volume; the stack's other replicated volumes follow it
-    pub name: String,
-    /// Give up the writes that only the lost node has
-    #[arg(long, required = true)]
-    pub accept_data_loss: bool,
-}
-
-/// Back up the volumes of a replica, a service or a whole stack
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  skein volume backup shop_db\n  skein volume backup shop_db.1")]
-pub struct BackupArgs {
-    /// Stack, service, or a replica such as db.1
-    #[arg(add = ArgValueCompleter::new(completion::services_and_instances))]
-    pub target: String,
-    /// Back up new volumes even though backups of earlier data exist; retention then also deletes those. After
-    /// a rebuild, this resumes all backups
-    #[arg(long)]
-    pub fresh_start: bool,
-}
-
 /// List volume backups, optionally for one stack, service or replica
 ///
 /// The table also has the restore points that are volumes on a node: the originals of moves, and replaced data.
@@ -164,35 +169,12 @@ pub struct BackupsArgs {
     pub all: bool,
 }
 
-/// List running and recent backups, restores, copies, prunes and verifications
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein volume tasks")]
-pub struct TasksArgs {}
-
-/// Cancel a task
-///
-/// A replica that was stopped or paused for the task resumes, unless a restore may already have changed its data.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein volume cancel 3k7q")]
-pub struct CancelArgs {
-    /// Task ID or ID prefix, as shown by skein volume tasks
-    pub id: String,
-}
-
-/// Check that the backups can be restored
-///
-/// Checks that no backup lacks data, and reads back a sample of each replica's latest backup. The masters also do this
-/// once a day.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein volume verify")]
-pub struct VerifyArgs {}
-
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: VolumeSubcommand) -> Result<()> {
     match command {
-        VolumeSubcommand::Ls(args) => list(app, args.node.as_deref()).await,
-        VolumeSubcommand::Inspect(args) => app.print_one(&find(app, &args.volume).await?),
+        VolumeSubcommand::Ls { node } => list(app, node.as_deref()).await,
+        VolumeSubcommand::Inspect { volume } => app.print_one(&find(app, &volume).await?),
         VolumeSubcommand::Rm(args) => {
             let volume = match (find(app, &args.volume).await, args.volume.node) {
                 // The masters may still have a record of a volume that was deleted outside Skein.
@@ -219,7 +201,7 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<()> {
         VolumeSubcommand::Prune(args) => prune::run(app, args).await,
         VolumeSubcommand::Copy(args) => copy(app, args).await,
         VolumeSubcommand::Move(args) => relocate::run(app, args).await,
-        VolumeSubcommand::Promote(PromoteArgs { name, accept_data_loss }) => {
+        VolumeSubcommand::Promote { name, accept_data_loss } => {
             let node =
                 app.api.promote_volume(PromoteVolumeRequest { name: name.clone(), accept_data_loss }).await?;
             app.terminal.note(
@@ -228,19 +210,19 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<()> {
             );
             app.report(&format!("{name} continues on {node}\n"))
         }
-        VolumeSubcommand::Backup(args) => match back_up(app, &args.target, args.fresh_start).await {
-            Err(failure) if !args.fresh_start && stack::is_meant(app, &args.target, &failure).await => {
-                Box::pin(stack::back_up(app, &args.target, false)).await
+        VolumeSubcommand::Backup { target, fresh_start } => match back_up(app, &target, fresh_start).await {
+            Err(failure) if !fresh_start && stack::is_meant(app, &target, &failure).await => {
+                Box::pin(stack::back_up(app, &target, false)).await
             }
             result => result,
         },
         VolumeSubcommand::Backups(args) => list_backups(app, &args).await,
         VolumeSubcommand::Restore(args) => restore::run(app, &args).await,
         VolumeSubcommand::Forget(args) => forget::run(app, args).await,
-        VolumeSubcommand::Verify(_) => verify(app).await,
-        VolumeSubcommand::Tasks(_) => app.print_list(&app.api.volume_tasks().await?),
-        VolumeSubcommand::Cancel(args) => {
-            let task = app.api.cancel_volume_task(&args.id).await?;
+        VolumeSubcommand::Verify => verify(app).await,
+        VolumeSubcommand::Tasks => app.print_list(&app.api.volume_tasks().await?),
+        VolumeSubcommand::Cancel { id } => {
+            let task = app.api.cancel_volume_task(&id).await?;
             if !task.message.is_empty() {
                 app.terminal.note(&task.message);
             }

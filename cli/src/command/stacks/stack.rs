@@ -30,76 +30,88 @@ use crate::{
 /// Deploy a Docker Swarm stack, and manage stacks and their history
 #[derive(Debug, clap::Subcommand)]
 pub enum StackCommand {
-    Deploy(DeployArgs),
-    Config(ConfigArgs),
+    /// Create or update a stack from a Compose file
+    ///
+    /// Equivalent to skein apply, but takes the options of `docker stack deploy`. Unlike Docker, skein also reads
+    /// variables from a `.env` file in the same directory as the first Compose file; shell variables take precedence.
+    #[command(
+        visible_alias = "up",
+        after_help = "\
+Examples:
+  skein stack deploy -c compose.yaml shop
+  skein stack deploy -c compose.yaml --build shop     build the images first; no registry is needed
+  skein stack deploy -c compose.yaml --prune shop     also remove services that are no longer in the file
+  skein stack deploy -c compose.yaml --rollback-on-failure --message \"release 1.4\" shop"
+    )]
+    Deploy {
+        /// Compose file, or - for standard input; later files override earlier ones
+        #[arg(long, short, value_name = "FILE", required = true)]
+        compose_file: Vec<PathBuf>,
+        /// Stack name
+        #[arg(add = ArgValueCompleter::new(completion::stacks))]
+        name: String,
+        #[command(flatten)]
+        options: apply::DeploymentOptions,
+        #[command(flatten)]
+        ignored: docker_compat::IgnoredDockerFlags,
+    },
+    /// Print the final Compose file after merging and variable substitution
+    ///
+    /// This command does not require a cluster. The output is a valid Compose file that you can deploy.
+    #[command(after_help = "\
+Examples:
+  skein stack config -c compose.yaml
+  skein stack config -c compose.yaml -c production.yaml > whole.yaml")]
+    Config {
+        /// Compose file, or - for standard input; later files override earlier ones
+        #[arg(long, short, value_name = "FILE", required = true)]
+        compose_file: Vec<PathBuf>,
+        /// Stack name, if the files do not specify one
+        #[arg(long, value_name = "STACK")]
+        name: Option<String>,
+        #[command(flatten)]
+        profiles: compose_files::ProfileArgs,
+    },
     Import(import::ImportArgs),
     History(history::HistoryArgs),
     Diff(history::DiffArgs),
     Export(history::ExportArgs),
     Rollback(history::RollbackArgs),
     Clone(clone::CloneArgs),
-    Logs(StackLogsArgs),
-    Ls(LsArgs),
+    /// Show the container logs of all services of a stack, merged in time order
+    #[command(
+        after_help = "Examples:\n  skein stack logs shop --since 10m\n  skein stack logs -f shop\n  skein stack logs shop --grep panic"
+    )]
+    Logs {
+        /// Stack name
+        #[arg(add = ArgValueCompleter::new(completion::stacks))]
+        name: String,
+        #[command(flatten)]
+        options: logs::LogOptions,
+    },
+    /// List stacks
+    #[command(visible_alias = "list", after_help = "Example:\n  skein stack ls")]
+    Ls {
+        /// Watch for changes and update the list
+        #[arg(long, short)]
+        watch: bool,
+    },
     /// List the instances of a stack
     Ps(StackListingArgs),
     /// List the services of a stack
     Services(StackListingArgs),
-    Rm(RmArgs),
-}
-
-/// Create or update a stack from a Compose file
-///
-/// Equivalent to skein apply, but takes the options of `docker stack deploy`. Unlike Docker, skein also reads variables
-/// from a `.env` file in the same directory as the first Compose file; shell variables take precedence.
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "up",
-    after_help = "\
-Examples:
-  skein stack deploy -c compose.yaml shop
-  skein stack deploy -c compose.yaml --build shop     build the images first; no registry is needed
-  skein stack deploy -c compose.yaml --prune shop     also remove services that are no longer in the file
-  skein stack deploy -c compose.yaml --rollback-on-failure --message \"release 1.4\" shop"
-)]
-pub struct DeployArgs {
-    /// Compose file, or - for standard input; later files override earlier ones
-    #[arg(long, short, value_name = "FILE", required = true)]
-    pub compose_file: Vec<PathBuf>,
-    /// Stack name
-    #[arg(add = ArgValueCompleter::new(completion::stacks))]
-    pub name: String,
-    #[command(flatten)]
-    pub options: apply::DeploymentOptions,
-    #[command(flatten)]
-    pub ignored: docker_compat::IgnoredDockerFlags,
-}
-
-/// Print the final Compose file after merging and variable substitution
-///
-/// This command does not require a cluster. The output is a valid Compose file that you can deploy.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  skein stack config -c compose.yaml
-  skein stack config -c compose.yaml -c production.yaml > whole.yaml")]
-pub struct ConfigArgs {
-    /// Compose file, or - for standard input; later files override earlier ones
-    #[arg(long, short, value_name = "FILE", required = true)]
-    pub compose_file: Vec<PathBuf>,
-    /// Stack name, if the files do not specify one
-    #[arg(long, value_name = "STACK")]
-    pub name: Option<String>,
-    #[command(flatten)]
-    pub profiles: compose_files::ProfileArgs,
-}
-
-/// List stacks
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "list", after_help = "Example:\n  skein stack ls")]
-pub struct LsArgs {
-    /// Watch for changes and update the list
-    #[arg(long, short)]
-    pub watch: bool,
+    /// Remove stacks and all their services
+    ///
+    /// Each service stops after those that depend on it. Volumes are kept, but the stack's history is deleted, with the
+    /// configs and secrets that its deployments created.
+    #[command(visible_aliases = ["remove", "down"], after_help = "Example:\n  skein stack rm shop")]
+    Rm {
+        /// Stack names
+        #[arg(required = true, add = ArgValueCompleter::new(completion::stacks))]
+        names: Vec<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
 }
 
 /// List the services or instances of a stack
@@ -114,51 +126,31 @@ pub struct StackListingArgs {
     pub watch: bool,
 }
 
-/// Show the container logs of all services of a stack, merged in time order
-#[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Examples:\n  skein stack logs shop --since 10m\n  skein stack logs -f shop\n  skein stack logs shop --grep panic"
-)]
-pub struct StackLogsArgs {
-    /// Stack name
-    #[arg(add = ArgValueCompleter::new(completion::stacks))]
-    pub name: String,
-    #[command(flatten)]
-    pub options: logs::LogOptions,
-}
-
-/// Remove stacks and all their services
-///
-/// Each service stops after those that depend on it. Volumes are kept, but the stack's history is deleted, with the
-/// configs and secrets that its deployments created.
-#[derive(Debug, clap::Args)]
-#[command(visible_aliases = ["remove", "down"], after_help = "Example:\n  skein stack rm shop")]
-pub struct RmArgs {
-    /// Stack names
-    #[arg(required = true, add = ArgValueCompleter::new(completion::stacks))]
-    pub names: Vec<String>,
-    #[command(flatten)]
-    pub wait: WaitArgs,
-}
-
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: StackCommand) -> Result<()> {
     match command {
-        StackCommand::Deploy(args) => {
-            args.ignored.report_ignored(&app.terminal);
-            Box::pin(apply::deploy(app, &args.compose_file, Some(&args.name), &args.options)).await
+        StackCommand::Deploy { compose_file, name, options, ignored } => {
+            ignored.report_ignored(&app.terminal);
+            Box::pin(apply::deploy(app, &compose_file, Some(&name), &options)).await
         }
-        StackCommand::Config(args) => config(app, &args),
+        StackCommand::Config { compose_file, name, profiles } => {
+            let document = compose_files::read(app, &compose_file, name.as_deref(), &profiles)?.document();
+            let text = match app.format {
+                OutputFormat::Json => output::pretty(&document),
+                _ => output::yaml::render(&document),
+            };
+            Ok(app.terminal.print(&text)?)
+        }
         StackCommand::Import(args) => import::run(app, &args),
         StackCommand::History(args) => history::history(app, &args).await,
         StackCommand::Diff(args) => history::diff(app, &args).await,
         StackCommand::Export(args) => history::export(app, &args).await,
         StackCommand::Rollback(args) => history::rollback(app, args.name, args.options, args.dry_run).await,
         StackCommand::Clone(args) => Box::pin(clone::run(app, args)).await,
-        StackCommand::Logs(args) => {
-            let (source, options) = (Source::Stack(args.name.clone()), args.options);
-            match services(app, &args.name).await {
+        StackCommand::Logs { name, options } => {
+            let source = Source::Stack(name.clone());
+            match services(app, &name).await {
                 Ok(_) => logs::show(app, &options, source, options.previous).await,
                 Err(missing @ Failure::Failed(_)) if options.reads_archives() => {
                     logs::show_removed(app, options, source, missing).await
@@ -166,8 +158,8 @@ pub async fn run(app: &App, command: StackCommand) -> Result<()> {
                 Err(failure) => Err(failure),
             }
         }
-        StackCommand::Ls(args) => {
-            live::list(app, args.watch, RefreshTrigger::Services, || async {
+        StackCommand::Ls { watch } => {
+            live::list(app, watch, RefreshTrigger::Services, || async {
                 Ok(StackSummary::of(&app.api.services(&[(STACK_LABEL, "")]).await?))
             })
             .await
@@ -178,18 +170,8 @@ pub async fn run(app: &App, command: StackCommand) -> Result<()> {
         StackCommand::Ps(args) => {
             live::list(app, args.watch, RefreshTrigger::Instances, || instances(app, &args.name)).await
         }
-        StackCommand::Rm(args) => remove(app, &args).await,
+        StackCommand::Rm { names, wait } => remove(app, &names, &wait).await,
     }
-}
-
-fn config(app: &App, args: &ConfigArgs) -> Result<()> {
-    let document =
-        compose_files::read(app, &args.compose_file, args.name.as_deref(), &args.profiles)?.document();
-    let text = match app.format {
-        OutputFormat::Json => output::pretty(&document),
-        _ => output::yaml::render(&document),
-    };
-    Ok(app.terminal.print(&text)?)
 }
 
 async fn services(app: &App, stack: &str) -> Result<Vec<Service>> {
@@ -211,13 +193,13 @@ async fn instances(app: &App, stack: &str) -> Result<Vec<Instance>> {
     Ok(found)
 }
 
-async fn remove(app: &App, args: &RmArgs) -> Result<()> {
+async fn remove(app: &App, names: &[String], wait: &WaitArgs) -> Result<()> {
     // A mistyped name fails the command before it removes any stack.
-    for stack in &args.names {
+    for stack in names {
         services(app, stack).await?;
     }
-    for stack in args.names.iter().cloned() {
-        remove_stack(app, RemoveStackRequest { stack, ..Default::default() }, &args.wait).await?;
+    for stack in names.iter().cloned() {
+        remove_stack(app, RemoveStackRequest { stack, ..Default::default() }, wait).await?;
     }
     Ok(())
 }

@@ -17,99 +17,87 @@ use crate::{
 /// List, inspect and restart instances, and show their history
 #[derive(Debug, clap::Subcommand)]
 pub enum InstanceCommand {
-    Ls(LsArgs),
-    Inspect(InspectInstanceArgs),
-    Events(EventsArgs),
-    Restart(RestartArgs),
-}
-
-/// List the instances of all services
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "list",
-    after_help = "Examples:\n  skein instance ls\n  skein instance ls --node n1 --watch"
-)]
-pub struct LsArgs {
-    /// Show only instances on this node
-    #[arg(
-        long,
-        value_name = "NODE",
-        default_value = "",
-        hide_default_value = true,
-        add = ArgValueCompleter::new(completion::nodes)
+    /// List the instances of all services
+    #[command(
+        visible_alias = "list",
+        after_help = "Examples:\n  skein instance ls\n  skein instance ls --node n1 --watch"
     )]
-    pub node: String,
-    /// Show only instances of this service
-    #[arg(
-        long,
-        value_name = "SERVICE",
-        default_value = "",
-        hide_default_value = true,
-        add = ArgValueCompleter::new(completion::services)
+    Ls {
+        /// Show only instances on this node
+        #[arg(
+            long,
+            value_name = "NODE",
+            default_value = "",
+            hide_default_value = true,
+            add = ArgValueCompleter::new(completion::nodes)
+        )]
+        node: String,
+        /// Show only instances of this service
+        #[arg(
+            long,
+            value_name = "SERVICE",
+            default_value = "",
+            hide_default_value = true,
+            add = ArgValueCompleter::new(completion::services)
+        )]
+        service: String,
+        /// Watch for changes and update the list
+        #[arg(long, short)]
+        watch: bool,
+    },
+    /// Show detailed information about an instance
+    #[command(after_help = "Example:\n  skein instance inspect shop_web.3")]
+    Inspect {
+        /// Name (shop_web.3) or ID of an instance
+        #[arg(add = ArgValueCompleter::new(completion::instances))]
+        instance: String,
+    },
+    /// Show the phase transitions of an instance and their causes
+    ///
+    /// The cluster keeps the last 16 transitions of each instance.
+    #[command(
+        after_help = "Examples:\n  skein instance events shop_web.3\n  skein instance events shop_web.3 -o wide"
     )]
-    pub service: String,
-    /// Watch for changes and update the list
-    #[arg(long, short)]
-    pub watch: bool,
-}
-
-/// Show detailed information about an instance
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein instance inspect shop_web.3")]
-pub struct InspectInstanceArgs {
-    /// Name (shop_web.3) or ID of an instance
-    #[arg(add = ArgValueCompleter::new(completion::instances))]
-    pub instance: String,
-}
-
-/// Show the phase transitions of an instance and their causes
-///
-/// The cluster keeps the last 16 transitions of each instance.
-#[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Examples:\n  skein instance events shop_web.3\n  skein instance events shop_web.3 -o wide"
-)]
-pub struct EventsArgs {
-    /// Name (shop_web.3) or ID of an instance
-    #[arg(add = ArgValueCompleter::new(completion::instances))]
-    pub instance: String,
-}
-
-/// Replace one instance with a new container
-///
-/// The instance stops before its replacement starts, regardless of the update policy and the disruption budget. The
-/// replacement keeps its name and its volumes. To replace all instances, use skein service restart.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein instance restart shop_web.3")]
-pub struct RestartArgs {
-    /// Name (shop_web.3) or ID of an instance
-    #[arg(add = ArgValueCompleter::new(completion::instances))]
-    pub instance: String,
-    #[command(flatten)]
-    pub wait: WaitArgs,
+    Events {
+        /// Name (shop_web.3) or ID of an instance
+        #[arg(add = ArgValueCompleter::new(completion::instances))]
+        instance: String,
+    },
+    /// Replace one instance with a new container
+    ///
+    /// The instance stops before its replacement starts, regardless of the update policy and the disruption budget. The
+    /// replacement keeps its name and its volumes. To replace all instances, use skein service restart.
+    #[command(after_help = "Example:\n  skein instance restart shop_web.3")]
+    Restart {
+        /// Name (shop_web.3) or ID of an instance
+        #[arg(add = ArgValueCompleter::new(completion::instances))]
+        instance: String,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
 }
 
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: InstanceCommand) -> Result<()> {
     match command {
-        InstanceCommand::Ls(args) => {
-            live::list(app, args.watch, RefreshTrigger::Instances, || async {
-                let mut found = app.api.instances(&args.service, &args.node).await?;
+        InstanceCommand::Ls { node, service, watch } => {
+            live::list(app, watch, RefreshTrigger::Instances, || async {
+                let mut found = app.api.instances(&service, &node).await?;
                 super::service::sort(&mut found);
                 Ok(found)
             })
             .await
         }
-        InstanceCommand::Inspect(args) => app.print_one(&find(app, &args.instance).await?),
-        InstanceCommand::Restart(args) => {
-            let instance = find(app, &args.instance).await?;
+        InstanceCommand::Inspect { instance } => app.print_one(&find(app, &instance).await?),
+        InstanceCommand::Restart { instance, wait } => {
+            let instance = find(app, &instance).await?;
             let service = app.api.restart_instance(&instance).await?;
             app.print_done(&instance, &format!("{} restarting", instance.name))?;
-            progress::wait(app, vec![WaitGoal::running(&service)], &args.wait).await
+            progress::wait(app, vec![WaitGoal::running(&service)], &wait).await
         }
-        InstanceCommand::Events(args) => {
-            let instance = find(app, &args.instance).await?;
+        InstanceCommand::Events { instance } => {
+            let instance = find(app, &instance).await?;
             app.print_list(&app.api.instance_events(&instance.id).await?)
         }
     }

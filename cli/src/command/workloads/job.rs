@@ -27,90 +27,79 @@ use crate::{
 /// commands.
 #[derive(Debug, clap::Subcommand)]
 pub enum JobCommand {
-    Ls(LsArgs),
-    Run(RunArgs),
-    History(HistoryArgs),
-    Suspend(SuspendArgs),
-    Resume(ResumeArgs),
-}
-
-/// List jobs with their schedule, next run and last result
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "list", after_help = "Examples:\n  skein job ls\n  skein job ls -o wide")]
-pub struct LsArgs {
-    /// Watch for changes and update the list
-    #[arg(long, short)]
-    pub watch: bool,
-}
-
-/// Run a job now and wait for it to complete
-///
-/// For a scheduled job, this starts an additional run, even if another run is in progress. Any other job is rerun,
-/// which is possible only after it has finished.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  skein job run shop_backup\n  skein job run shop_backup --detach")]
-pub struct RunArgs {
-    /// Name or ID of a job
-    #[arg(value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
-    pub job: String,
-    /// Let the service start without data that it has or might have
-    #[arg(long)]
-    pub accept_storage_change: bool,
-    #[command(flatten)]
-    pub wait: WaitArgs,
-}
-
-/// List the runs of a job, latest first
-///
-/// The last three completed runs and the last failed run are kept, unless the schedule sets different limits.
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "runs",
-    after_help = "\
+    /// List jobs with their schedule, next run and last result
+    #[command(visible_alias = "list", after_help = "Examples:\n  skein job ls\n  skein job ls -o wide")]
+    Ls {
+        /// Watch for changes and update the list
+        #[arg(long, short)]
+        watch: bool,
+    },
+    /// Run a job now and wait for it to complete
+    ///
+    /// For a scheduled job, this starts an additional run, even if another run is in progress. Any other job is rerun,
+    /// which is possible only after it has finished.
+    #[command(after_help = "Examples:\n  skein job run shop_backup\n  skein job run shop_backup --detach")]
+    Run {
+        /// Name or ID of a job
+        #[arg(value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
+        job: String,
+        /// Let the service start without data that it has or might have
+        #[arg(long)]
+        accept_storage_change: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// List the runs of a job, latest first
+    ///
+    /// The last three completed runs and the last failed run are kept, unless the schedule sets different limits.
+    #[command(
+        visible_alias = "runs",
+        after_help = "\
 Examples:
   skein job history shop_backup
   skein logs shop_backup-20261123t2115      show the logs of one run"
-)]
-pub struct HistoryArgs {
-    /// Name or ID of a job
-    #[arg(value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
-    pub job: String,
-    /// Watch for changes and update the list
-    #[arg(long, short)]
-    pub watch: bool,
-}
-
-/// Suspend job schedules
-///
-/// Runs in progress continue. Runs that fall due while the schedule is suspended are skipped.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein job suspend shop_backup")]
-pub struct SuspendArgs {
-    /// Names or IDs of jobs
-    #[arg(required = true, value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
-    pub jobs: Vec<String>,
-}
-
-/// Resume job schedules from the next scheduled time
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein job resume shop_backup")]
-pub struct ResumeArgs {
-    /// Names or IDs of jobs
-    #[arg(required = true, value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
-    pub jobs: Vec<String>,
+    )]
+    History {
+        /// Name or ID of a job
+        #[arg(value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
+        job: String,
+        /// Watch for changes and update the list
+        #[arg(long, short)]
+        watch: bool,
+    },
+    /// Suspend job schedules
+    ///
+    /// Runs in progress continue. Runs that fall due while the schedule is suspended are skipped.
+    #[command(after_help = "Example:\n  skein job suspend shop_backup")]
+    Suspend {
+        /// Names or IDs of jobs
+        #[arg(required = true, value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
+        jobs: Vec<String>,
+    },
+    /// Resume job schedules from the next scheduled time
+    #[command(after_help = "Example:\n  skein job resume shop_backup")]
+    Resume {
+        /// Names or IDs of jobs
+        #[arg(required = true, value_name = "JOB", add = ArgValueCompleter::new(completion::jobs))]
+        jobs: Vec<String>,
+    },
 }
 
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: JobCommand) -> Result<()> {
     match command {
-        JobCommand::Ls(args) => live::list(app, args.watch, RefreshTrigger::Services, || list(app)).await,
-        JobCommand::Run(args) => run_now(app, &args).await,
-        JobCommand::History(args) => {
-            live::list(app, args.watch, RefreshTrigger::Services, || history(app, &args.job)).await
+        JobCommand::Ls { watch } => live::list(app, watch, RefreshTrigger::Services, || list(app)).await,
+        JobCommand::Run { job, accept_storage_change, wait } => {
+            let run = app.api.run_job(&job, accept_storage_change).await?;
+            app.print_done(&run, &format!("{} started", name(&run)))?;
+            progress::wait(app, vec![WaitGoal::running(&run)], &wait).await
         }
-        JobCommand::Suspend(args) => control(app, &args.jobs, ScheduleControl::Suspend, "suspended").await,
-        JobCommand::Resume(args) => control(app, &args.jobs, ScheduleControl::Resume, "resumed").await,
+        JobCommand::History { job, watch } => {
+            live::list(app, watch, RefreshTrigger::Services, || history(app, &job)).await
+        }
+        JobCommand::Suspend { jobs } => control(app, &jobs, ScheduleControl::Suspend, "suspended").await,
+        JobCommand::Resume { jobs } => control(app, &jobs, ScheduleControl::Resume, "resumed").await,
     }
 }
 
@@ -126,12 +115,6 @@ async fn list(app: &App) -> Result<Vec<JobRow>> {
     let mut jobs: Vec<JobRow> = jobs.map(with_run).collect();
     jobs.sort_by_key(TableRow::name);
     Ok(jobs)
-}
-
-async fn run_now(app: &App, args: &RunArgs) -> Result<()> {
-    let run = app.api.run_job(&args.job, args.accept_storage_change).await?;
-    app.print_done(&run, &format!("{} started", name(&run)))?;
-    progress::wait(app, vec![WaitGoal::running(&run)], &args.wait).await
 }
 
 async fn history(app: &App, job: &str) -> Result<Vec<JobRunRow>> {

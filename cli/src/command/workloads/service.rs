@@ -8,7 +8,7 @@ use skein_output::{
     OutputFormat, instance,
     service::{is_run, name},
 };
-use skein_proto::v1::{Instance, Phase};
+use skein_proto::v1::{Instance, Phase, RolloutControl};
 
 use crate::{
     app::App,
@@ -22,75 +22,106 @@ use crate::{
 /// List, inspect, scale, update and remove services
 #[derive(Debug, clap::Subcommand)]
 pub enum ServiceCommand {
-    Ls(LsArgs),
-    Ps(PsArgs),
-    Inspect(InspectArgs),
-    Scale(ScaleArgs),
-    Update(Box<update::UpdateArgs>),
-    Restart(update::RestartArgs),
-    Rollback(rollout::RollbackArgs),
-    History(rollout::HistoryArgs),
-    Promote(rollout::PromoteArgs),
-    Pause(rollout::PauseArgs),
-    Resume(rollout::ResumeArgs),
-    Rm(RmArgs),
-}
-
-/// List services
-#[derive(Debug, clap::Args)]
-#[command(
-    visible_alias = "list",
-    after_help = "\
+    /// List services
+    #[command(
+        visible_alias = "list",
+        after_help = "\
 Examples:
   skein service ls
   skein service ls --watch
   skein service ls -o wide                  also show stack, generation and updated instances
   skein service ls -o name                  print one name per line, for scripts
   skein service ls --label skein.stack=shop"
-)]
-pub struct LsArgs {
-    /// Filter by label (KEY or KEY=VALUE); repeat to require multiple labels
-    #[arg(long, value_name = "LABEL")]
-    pub label: Vec<String>,
-    /// Include the runs of scheduled jobs
-    #[arg(long)]
-    pub runs: bool,
-    /// Watch for changes and update the list
-    #[arg(long, short)]
-    pub watch: bool,
-}
-
-/// List the instances of services with their node, phase, endpoints and any reason for not running
-///
-/// Instances that the cluster has stopped are listed only with --all.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    )]
+    Ls {
+        /// Filter by label (KEY or KEY=VALUE); repeat to require multiple labels
+        #[arg(long, value_name = "LABEL")]
+        label: Vec<String>,
+        /// Include the runs of scheduled jobs
+        #[arg(long)]
+        runs: bool,
+        /// Watch for changes and update the list
+        #[arg(long, short)]
+        watch: bool,
+    },
+    /// List the instances of services with their node, phase, endpoints and any reason for not running
+    ///
+    /// Instances that the cluster has stopped are listed only with --all.
+    #[command(after_help = "\
 Examples:
   skein service ps shop_web
   skein service ps shop_web --watch
   skein service ps shop_web -o wide         also show image, generation, exit code and container")]
-pub struct PsArgs {
-    /// Names or IDs of services
-    #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
-    pub services: Vec<String>,
-    /// Include stopped instances
-    #[arg(long, short)]
-    pub all: bool,
-    /// Watch for changes and update the list
-    #[arg(long, short)]
-    pub watch: bool,
-}
-
-/// Show detailed information about services
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    Ps {
+        /// Names or IDs of services
+        #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+        services: Vec<String>,
+        /// Include stopped instances
+        #[arg(long, short)]
+        all: bool,
+        /// Watch for changes and update the list
+        #[arg(long, short)]
+        watch: bool,
+    },
+    /// Show detailed information about services
+    #[command(after_help = "\
 Examples:
   skein service inspect shop_web
   skein service inspect shop_web -o json | jq .spec.container.image")]
-pub struct InspectArgs {
-    /// Names or IDs of services
-    #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
-    pub services: Vec<String>,
+    Inspect {
+        /// Names or IDs of services
+        #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+        services: Vec<String>,
+    },
+    Scale(ScaleArgs),
+    Update(Box<update::UpdateArgs>),
+    Restart(update::RestartArgs),
+    Rollback(rollout::RollbackArgs),
+    /// List the generations of a service and what changed in each
+    #[command(
+        after_help = "Examples:\n  skein service history shop_web\n  skein service history shop_web -o yaml"
+    )]
+    History {
+        /// Name or ID of a service
+        #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+        service: String,
+    },
+    /// Promote a canary deployment and continue the rollout
+    #[command(after_help = "Example:\n  skein service promote shop_web")]
+    Promote {
+        /// Name or ID of a service
+        #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+        service: String,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Pause a rollout; no more instances are replaced until it is resumed
+    #[command(after_help = "Example:\n  skein service pause shop_web")]
+    Pause {
+        /// Name or ID of a service
+        #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+        service: String,
+    },
+    /// Resume a paused rollout and reset its failure count
+    #[command(after_help = "Example:\n  skein service resume shop_web")]
+    Resume {
+        /// Name or ID of a service
+        #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+        service: String,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Stop and remove services
+    ///
+    /// Each container is sent its stop signal and given its grace period to exit. Volumes are kept.
+    #[command(visible_alias = "remove", after_help = "Example:\n  skein service rm shop_web shop_worker")]
+    Rm {
+        /// Names or IDs of services
+        #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+        services: Vec<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
 }
 
 /// Set the number of instances of one or more services
@@ -119,19 +150,6 @@ pub struct ScaleArgs {
     pub wait: WaitArgs,
 }
 
-/// Stop and remove services
-///
-/// Each container is sent its stop signal and given its grace period to exit. Volumes are kept.
-#[derive(Debug, clap::Args)]
-#[command(visible_alias = "remove", after_help = "Example:\n  skein service rm shop_web shop_worker")]
-pub struct RmArgs {
-    /// Names or IDs of services
-    #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
-    pub services: Vec<String>,
-    #[command(flatten)]
-    pub wait: WaitArgs,
-}
-
 pub fn parse_scale(text: &str) -> Result<(String, u32), String> {
     let (name, replicas) = text.rsplit_once('=').ok_or("expected SERVICE=REPLICAS, such as web=5")?;
     let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a valid replica count"))?;
@@ -146,54 +164,58 @@ pub fn parse_scale(text: &str) -> Result<(String, u32), String> {
 /// When the command fails.
 pub async fn run(app: &App, command: ServiceCommand) -> Result<()> {
     match command {
-        ServiceCommand::Ls(args) => {
+        ServiceCommand::Ls { label, runs, watch } => {
             let labels: Vec<(&str, &str)> =
-                args.label.iter().map(|label| label.split_once('=').unwrap_or((label, ""))).collect();
-            live::list(app, args.watch, RefreshTrigger::Services, || async {
+                label.iter().map(|label| label.split_once('=').unwrap_or((label, ""))).collect();
+            live::list(app, watch, RefreshTrigger::Services, || async {
                 let mut services = app.api.services(&labels).await?;
-                services.retain(|service| args.runs || !is_run(service));
+                services.retain(|service| runs || !is_run(service));
                 services.sort_by(|a, b| name(a).cmp(name(b)));
                 Ok(services)
             })
             .await
         }
-        ServiceCommand::Ps(args) => ps(app, &args).await,
-        ServiceCommand::Inspect(args) => {
+        ServiceCommand::Ps { services, all, watch } => ps(app, &services, all, watch).await,
+        ServiceCommand::Inspect { services } => {
             let found =
-                each(app, &args.services, |service| async move { app.api.service(&service).await }).await?;
-            if let (
-                [service],
-                OutputFormat::Table | OutputFormat::Wide | OutputFormat::Yaml | OutputFormat::Json,
-            ) = (found.as_slice(), app.format)
-            {
-                return app.print_one(service);
+                each(app, &services, |service| async move { app.api.service(&service).await }).await?;
+            match found.as_slice() {
+                [service] if app.format != OutputFormat::Name => app.print_one(service),
+                services => app.print_list(services),
             }
-            app.print_list(&found)
         }
         ServiceCommand::Scale(args) => scale(app, &args).await,
         ServiceCommand::Update(args) => update::run(app, &args).await,
         ServiceCommand::Restart(args) => update::restart(app, &args).await,
         ServiceCommand::Rollback(args) => rollout::rollback(app, &args).await,
-        ServiceCommand::History(args) => rollout::history(app, &args).await,
-        ServiceCommand::Promote(args) => rollout::promote(app, &args).await,
-        ServiceCommand::Pause(args) => rollout::pause(app, &args).await,
-        ServiceCommand::Resume(args) => rollout::resume(app, &args).await,
-        ServiceCommand::Rm(args) => {
-            let removed = each(app, &args.services, |service| async move {
+        ServiceCommand::History { service } => rollout::history(app, &service).await,
+        ServiceCommand::Promote { service, wait } => {
+            let service = rollout::control(app, &service, RolloutControl::Promote, "promoted").await?;
+            progress::wait(app, vec![WaitGoal::running(&service)], &wait).await
+        }
+        ServiceCommand::Pause { service } => {
+            rollout::control(app, &service, RolloutControl::Pause, "paused").await.map(drop)
+        }
+        ServiceCommand::Resume { service, wait } => {
+            let service = rollout::control(app, &service, RolloutControl::Resume, "resumed").await?;
+            progress::wait(app, vec![WaitGoal::running(&service)], &wait).await
+        }
+        ServiceCommand::Rm { services, wait } => {
+            let removed = each(app, &services, |service| async move {
                 let deleted = app.api.delete_service(&service).await?;
                 app.print_done(&deleted, &format!("{} being removed", name(&deleted)))?;
                 Ok(WaitGoal::Removed { id: deleted.id.clone(), name: name(&deleted).to_owned() })
             })
             .await?;
-            progress::wait(app, removed, &args.wait).await
+            progress::wait(app, removed, &wait).await
         }
     }
 }
 
-async fn ps(app: &App, args: &PsArgs) -> Result<()> {
-    live::list(app, args.watch, RefreshTrigger::Instances, || async {
+async fn ps(app: &App, services: &[String], all: bool, watch: bool) -> Result<()> {
+    live::list(app, watch, RefreshTrigger::Instances, || async {
         let mut found = Vec::new();
-        for service in &args.services {
+        for service in services {
             // A service that does not exist is an error, but one without instances is not.
             let service = app.api.service(service).await?;
             found.extend(app.api.instances(&service.id, "").await?);
@@ -204,7 +226,7 @@ async fn ps(app: &App, args: &PsArgs) -> Result<()> {
                 }
             }
         }
-        if !args.all && matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
+        if !all && matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
             found.retain(|shown| instance::is_wanted(shown) || instance::phase(shown) != Phase::Stopped);
         }
         sort(&mut found);

@@ -51,13 +51,6 @@ pub struct EnableArgs {
     detach: bool,
 }
 
-/// Turn off the cluster's schedule for volume backups
-///
-/// Existing backups are kept, and can be restored. Services with x-skein.backup.schedule keep that schedule.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein backup disable")]
-pub struct DisableArgs {}
-
 pub async fn enable(app: &App, args: EnableArgs) -> Result<()> {
     let is_added = args.location.as_ref().is_some_and(|location| location != VolumeBackupConfig::IN_CLUSTER);
     let (before, after) = configure(app, |old| {

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use skein_proto::{
     convert::duration_to_wire,
-    v1::{CreateTokenRequest, CreateTokenResponse, TokenKind},
+    v1::{CreateTokenRequest, TokenKind},
 };
 
 use crate::{app::App, command::access::token::print_new, failure::Result};
@@ -12,67 +12,45 @@ use crate::{app::App, command::access::token::print_new, failure::Result};
 /// Print the command that joins a new machine to the cluster
 #[derive(Debug, clap::Subcommand)]
 pub enum JoinTokenCommand {
-    Node(NodeArgs),
-    Master(MasterArgs),
-}
-
-/// Print the command that joins a new node
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
+    /// Print the command that joins a new node
+    #[command(after_help = "\
 Examples:
   skein cluster join-token node
   skein cluster join-token node --uses 20 --valid-for 2h
   skein cluster join-token node --node n4")]
-pub struct NodeArgs {
-    /// Maximum number of nodes that can join with the token [default: unlimited]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub uses: Option<u32>,
-    /// Allow only the node with this name to join
-    #[arg(long, value_name = "NAME")]
-    pub node: Option<String>,
-    /// How long the token is valid [default: 1d]
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    pub valid_for: Option<Duration>,
+    Node {
+        /// Maximum number of nodes that can join with the token [default: unlimited]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        uses: Option<u32>,
+        /// Allow only the node with this name to join
+        #[arg(long, value_name = "NAME")]
+        node: Option<String>,
+        /// How long the token is valid [default: 1d]
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        valid_for: Option<Duration>,
+    },
+    /// Print the command that joins a new master
+    #[command(after_help = "Example:\n  skein cluster join-token master")]
+    Master {
+        /// How long the token is valid [default: 1h]
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        valid_for: Option<Duration>,
+    },
 }
 
-/// Print the command that joins a new master
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein cluster join-token master")]
-pub struct MasterArgs {
-    /// How long the token is valid [default: 1h]
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    pub valid_for: Option<Duration>,
-}
-
-/// # Errors
-/// When the command fails.
-pub async fn run(app: &App, args: JoinTokenCommand) -> Result<()> {
-    let valid_for = |duration: Option<Duration>| duration.map(duration_to_wire);
-    match args {
-        JoinTokenCommand::Node(NodeArgs { uses, node, valid_for: life }) => {
-            let request = CreateTokenRequest {
-                kind: TokenKind::Node.into(),
-                uses: uses.unwrap_or_default(),
-                node_name: node.unwrap_or_default(),
-                valid_for: valid_for(life),
-                ..Default::default()
-            };
-            let created = app.api.create_token(request).await?;
-            print_command(app, &created, "node")
-        }
-        JoinTokenCommand::Master(MasterArgs { valid_for: life }) => {
-            let request = CreateTokenRequest {
-                kind: TokenKind::Master.into(),
-                valid_for: valid_for(life),
-                ..Default::default()
-            };
-            let created = app.api.create_token(request).await?;
-            print_command(app, &created, "master")
-        }
-    }
-}
-
-fn print_command(app: &App, created: &CreateTokenResponse, role: &str) -> Result<()> {
+pub async fn run(app: &App, command: JoinTokenCommand) -> Result<()> {
+    let (kind, role, uses, node, valid_for) = match command {
+        JoinTokenCommand::Node { uses, node, valid_for } => (TokenKind::Node, "node", uses, node, valid_for),
+        JoinTokenCommand::Master { valid_for } => (TokenKind::Master, "master", None, None, valid_for),
+    };
+    let request = CreateTokenRequest {
+        kind: kind.into(),
+        uses: uses.unwrap_or_default(),
+        node_name: node.unwrap_or_default(),
+        valid_for: valid_for.map(duration_to_wire),
+        ..Default::default()
+    };
+    let created = app.api.create_token(request).await?;
     if let [only] = &created.api_addresses[..]
         && only.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback())
     {
@@ -80,7 +58,7 @@ fn print_command(app: &App, created: &CreateTokenResponse, role: &str) -> Result
             "warning: other machines cannot reach {only}; docs/operate/machines.md shows how to change the address"
         ));
     }
-    print_new(app, created, &format!("run this as root on the new {role}"), |token| {
+    print_new(app, &created, &format!("run this as root on the new {role}"), |token| {
         format!("skein join {token}")
     })
 }

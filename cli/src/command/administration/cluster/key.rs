@@ -15,39 +15,6 @@ const SHORT: usize = 12;
 /// Longer than any unlock key.
 const MAX_KEY_BYTES: u64 = 4096;
 
-/// Rotate the cluster key shared by all masters
-///
-/// Rotate the key if someone who should no longer have access has a copy. Nothing is restarted, and logins remain
-/// valid. All masters must be running.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein cluster rotate-key")]
-pub struct RotateArgs {}
-
-/// Lock the cluster key stored on the masters' disks
-///
-/// Prints an unlock key. From then on, a master that starts waits until you provide that key with skein cluster unlock.
-/// A stolen disk cannot be read without it.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  skein cluster lock               print a new unlock key and invalidate the old one
-  skein cluster lock --off         let masters start without an unlock key")]
-pub struct LockArgs {
-    /// Disable locking, so that masters start without an unlock key
-    #[arg(long)]
-    pub off: bool,
-}
-
-/// Unlock the master on this machine
-///
-/// Run this command as root on the master's machine. It prompts for the unlock key that skein cluster lock printed.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  skein cluster unlock
-  skein cluster unlock < unlock-key")]
-pub struct UnlockArgs {}
-
 /// # Errors
 /// When the command fails.
 pub async fn rotate(app: &App) -> Result<()> {
@@ -82,9 +49,9 @@ fn rotation_summary(replaced: &ReplaceClusterKeyResponse) -> String {
 
 /// # Errors
 /// When the command fails.
-pub async fn lock(app: &App, args: &LockArgs) -> Result<()> {
-    let unlock_key = app.api.lock_masters(args.off).await?;
-    if args.off {
+pub async fn lock(app: &App, off: bool) -> Result<()> {
+    let unlock_key = app.api.lock_masters(off).await?;
+    if off {
         return app.report("masters now start without an unlock key\n");
     }
     app.terminal

@@ -40,98 +40,31 @@ pub struct RollbackArgs {
     pub wait: WaitArgs,
 }
 
-/// Promote a canary deployment and continue the rollout
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein service promote shop_web")]
-pub struct PromoteArgs {
-    /// Name or ID of a service
-    #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
-    pub service: String,
-    #[command(flatten)]
-    pub wait: WaitArgs,
-}
-
-/// Pause a rollout; no more instances are replaced until it is resumed
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein service pause shop_web")]
-pub struct PauseArgs {
-    /// Name or ID of a service
-    #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
-    pub service: String,
-}
-
-/// Resume a paused rollout and reset its failure count
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein service resume shop_web")]
-pub struct ResumeArgs {
-    /// Name or ID of a service
-    #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
-    pub service: String,
-    #[command(flatten)]
-    pub wait: WaitArgs,
-}
-
-/// List the generations of a service and what changed in each
-#[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Examples:\n  skein service history shop_web\n  skein service history shop_web -o yaml"
-)]
-pub struct HistoryArgs {
-    /// Name or ID of a service
-    #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
-    pub service: String,
-}
-
 /// # Errors
 /// When there is no generation to roll back to, or the rollback does not complete in time.
 pub async fn rollback(app: &App, args: &RollbackArgs) -> Result<()> {
-    let service = app
-        .api
-        .control_rollout(
-            &args.service,
-            RolloutControl::Undo,
-            args.to.unwrap_or_default(),
-            args.accept_storage_change,
-        )
-        .await?;
+    let to = args.to.unwrap_or_default();
+    let service =
+        app.api.control_rollout(&args.service, RolloutControl::Undo, to, args.accept_storage_change).await?;
     let restored = service.current_generations.iter().copied().filter(|old| *old < service.generation).max();
     let target =
         args.to.or(restored).map(|generation| format!(" to generation {generation}")).unwrap_or_default();
     app.print_done(&service, &format!("{} rolling back{target}", name(&service)))?;
-    follow(app, &service, &args.wait).await
+    progress::wait(app, vec![WaitGoal::running(&service)], &args.wait).await
 }
 
 /// # Errors
-/// When no rollout is waiting for promotion.
-pub async fn promote(app: &App, args: &PromoteArgs) -> Result<()> {
-    let service = app.api.control_rollout(&args.service, RolloutControl::Promote, 0, false).await?;
-    app.print_done(&service, &format!("{} promoted", name(&service)))?;
-    follow(app, &service, &args.wait).await
-}
-
-/// # Errors
-/// When no rollout is in progress.
-pub async fn pause(app: &App, args: &PauseArgs) -> Result<()> {
-    let service = app.api.control_rollout(&args.service, RolloutControl::Pause, 0, false).await?;
-    app.print_done(&service, &format!("{} paused", name(&service)))
-}
-
-/// # Errors
-/// When no rollout is paused.
-pub async fn resume(app: &App, args: &ResumeArgs) -> Result<()> {
-    let service = app.api.control_rollout(&args.service, RolloutControl::Resume, 0, false).await?;
-    app.print_done(&service, &format!("{} resumed", name(&service)))?;
-    follow(app, &service, &args.wait).await
-}
-
-async fn follow(app: &App, service: &Service, wait: &WaitArgs) -> Result<()> {
-    progress::wait(app, vec![WaitGoal::running(service)], wait).await
+/// When the rollout is not in a state that allows this.
+pub async fn control(app: &App, service: &str, control: RolloutControl, done: &str) -> Result<Service> {
+    let service = app.api.control_rollout(service, control, 0, false).await?;
+    app.print_done(&service, &format!("{} {done}", name(&service)))?;
+    Ok(service)
 }
 
 /// # Errors
 /// When the service does not exist.
-pub async fn history(app: &App, args: &HistoryArgs) -> Result<()> {
-    let generations = app.api.generations(&args.service).await?;
+pub async fn history(app: &App, service: &str) -> Result<()> {
+    let generations = app.api.generations(service).await?;
     let specs: Vec<Value> = generations.iter().map(|kept| spec(kept.spec.as_ref())).collect();
     let entry = |(position, kept): (usize, ServiceGeneration)| GenerationRow {
         is_present: position == 0,
