@@ -164,12 +164,9 @@ macro_rules! respond {
 }
 
 mod backups;
-mod certificates;
-mod entry_point;
 mod images;
 mod keys;
 mod machines;
-mod maintenance;
 mod networks;
 mod operations;
 mod owners;
@@ -189,7 +186,8 @@ fn missing(what: &str) -> Failure {
 }
 
 forwarders! {
-    fn query_metric_range(QueryMetricsRequest) -> v1::QueryMetricsResponse = Read metrics.query_metrics;
+    fn query_metrics(QueryMetricsRequest) -> v1::QueryMetricsResponse = Read metrics.query_metrics;
+    fn simulate_pools(SimulatePoolsRequest) -> v1::SimulatePoolsResponse = Read pools.simulate_pools;
     fn add_master(AddMasterRequest) -> Vec<v1::Member> = Resumable cluster.add_master.members;
 }
 
@@ -268,6 +266,8 @@ wrappers! {
     fn delete_pool(pool: &str, force: bool) =
         Write pools.delete_pool(DeletePoolRequest { request_id });
 
+    fn restart_instance(service: &str, instance: &str) -> Service =
+        Write services.restart_instance(RestartInstanceRequest { request_id }).service;
     fn instance(instance: &str) -> Instance =
         Read instances.get_instance(GetInstanceRequest { consistency }).instance;
 
@@ -316,6 +316,8 @@ wrappers! {
     fn test_receiver(receiver: &str) -> String =
         WhenNotDone alerts.test_receiver(TestReceiverRequest).problem;
 
+    fn balance(service: &str, window: prost_types::Duration, by_node: bool) -> Vec<v1::PortBalance> =
+        Read balance.get_balance(GetBalanceRequest).ports;
     fn node_usage() -> Vec<v1::NodeUsage> =
         Read usage.list_node_usage(ListNodeUsageRequest).nodes;
 
@@ -379,14 +381,6 @@ impl ApiClient {
         Self { masters, consistency: consistency.into() }
     }
 
-    pub async fn restart_instance(&self, instance: &v1::Instance) -> Result<v1::Service> {
-        let request = write_request!(RestartInstanceRequest {
-            service: instance.service_id.clone(),
-            instance: instance.id.clone()
-        });
-        call!(self, RetrySafety::Write, services.restart_instance(request), service)
-    }
-
     /// Returns the services that have all these labels. An empty value matches any value.
     pub async fn services(&self, labels: &[(&str, &str)]) -> Result<Vec<Service>> {
         let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
@@ -407,15 +401,6 @@ impl ApiClient {
             hold: Some(duration_to_wire(hold))
         });
         call!(self, RetrySafety::Write, pools.scale_pool(request), pool)
-    }
-
-    pub async fn simulate_pools(
-        &self,
-        specs: Vec<v1::PoolSpec>,
-        replicas: std::collections::HashMap<String, u32>,
-    ) -> Result<v1::SimulatePoolsResponse> {
-        let request = v1::SimulatePoolsRequest { pools: specs, replicas };
-        call!(self, RetrySafety::Read, pools.simulate_pools(request))
     }
 
     pub async fn set_availability(
@@ -473,30 +458,6 @@ impl ApiClient {
         let request = v1::GetAlertConfigRequest { consistency: self.consistency };
         let got = call!(self, RetrySafety::Read, alerts.get_alert_config(request))?;
         Ok((got.config.unwrap_or_default(), got.etag))
-    }
-
-    /// Evaluates an expression over a time range. Without `step`, the master uses its default number of points.
-    pub async fn query_metrics(
-        &self,
-        expression: &str,
-        range: Duration,
-        step: Option<Duration>,
-    ) -> Result<v1::QueryMetricsResponse> {
-        let (range, step) = (Some(duration_to_wire(range)), step.map(duration_to_wire));
-        let request =
-            v1::QueryMetricsRequest { expression: expression.to_owned(), range, step, ..Default::default() };
-        self.query_metric_range(request).await
-    }
-
-    pub async fn balance(
-        &self,
-        service: &str,
-        window: Duration,
-        by_node: bool,
-    ) -> Result<Vec<v1::PortBalance>> {
-        let window = Some(duration_to_wire(window));
-        let request = v1::GetBalanceRequest { service: service.to_owned(), window, by_node };
-        Ok(call!(self, RetrySafety::Read, balance.get_balance(request))?.ports)
     }
 
     /// The status of the first member that knows a leader, if there is one. A master that was removed keeps responding,

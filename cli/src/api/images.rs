@@ -3,7 +3,7 @@
 use skein_proto::v1::{self, image_service_client::ImageServiceClient};
 use tonic::codec::CompressionEncoding;
 
-use super::{ApiClient, PAGE, request_id};
+use super::{ApiClient, PAGE};
 use crate::{connection::Connection, failure::Result, masters::RetrySafety};
 
 fn images(channel: Connection) -> ImageServiceClient<Connection> {
@@ -12,6 +12,10 @@ fn images(channel: Connection) -> ImageServiceClient<Connection> {
 
 fn compressing(channel: Connection) -> ImageServiceClient<Connection> {
     images(channel).send_compressed(CompressionEncoding::Gzip)
+}
+
+wrappers! {
+    fn delete_image(reference: String) = Write images.delete_image(DeleteImageRequest { request_id });
 }
 
 impl ApiClient {
@@ -38,10 +42,5 @@ impl ApiClient {
         let stack = stack.unwrap_or_default().to_owned();
         let request = v1::ListImagesRequest { stack, page_size: PAGE, ..Default::default() };
         pages!(self, images.list_images(request), images)
-    }
-
-    pub async fn delete_image(&self, reference: String) -> Result<()> {
-        let request = v1::DeleteImageRequest { reference, request_id: request_id(), validate_only: false };
-        call!(self, RetrySafety::Write, images.delete_image(request)).map(drop)
     }
 }

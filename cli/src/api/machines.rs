@@ -1,4 +1,4 @@
-//! API calls for joining machines and for their conditions.
+//! API calls for joining machines, for their conditions, and for taking them out of traffic and rebooting them.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -6,7 +6,7 @@ use skein_output::node::NodeWithConditions;
 use skein_proto::v1::{self, join_service_client::JoinServiceClient};
 use tokio::time::timeout;
 
-use super::{ApiClient, nodes};
+use super::{ApiClient, nodes, request_id};
 use crate::{failure::Result, masters::RetrySafety};
 
 const CONDITIONS_WITHIN: Duration = Duration::from_secs(3);
@@ -14,9 +14,20 @@ const CONDITIONS_WITHIN: Duration = Duration::from_secs(3);
 wrappers! {
     fn node_conditions() -> v1::ListNodeConditionsResponse =
         Read nodes.list_node_conditions(ListNodeConditionsRequest);
+    fn leave_traffic(node: &str) = Write nodes.leave_traffic(LeaveTrafficRequest { request_id });
+}
+
+forwarders! {
+    fn reboot_nodes(RebootNodesRequest { request_id }) -> Vec<v1::PlannedReboot> =
+        Write nodes.reboot_nodes.reboots;
 }
 
 impl ApiClient {
+    pub async fn cancel_reboots(&self, names: Vec<String>) -> Result<Vec<String>> {
+        let request = write_request!(CancelRebootsRequest { nodes: names });
+        Ok(call!(self, RetrySafety::Write, nodes.cancel_reboots(request))?.node_names)
+    }
+
     pub async fn check_join(&self, token: String, name: String) -> Result<v1::CheckJoinResponse> {
         let join = JoinServiceClient::new;
         call!(self, RetrySafety::Read, join.check_join(v1::CheckJoinRequest { token, name }))

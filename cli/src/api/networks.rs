@@ -1,9 +1,9 @@
-//! API calls for networks.
+//! API calls for networks, the entry point and TLS certificates.
 
 use skein_common::cluster::NetworkMode;
 use skein_proto::v1::{self, Network};
 
-use super::{ApiClient, cluster, missing, networks, request_id};
+use super::{ApiClient, certificates, cluster, missing, networks, request_id};
 use crate::{failure::Result, masters::RetrySafety};
 
 wrappers! {
@@ -18,11 +18,19 @@ wrappers! {
 
     fn delete_network(name: String) =
         Write networks.delete_network(DeleteNetworkRequest { request_id });
+    fn entry_point() -> v1::GetEntryPointResponse =
+        Read cluster.get_entry_point(GetEntryPointRequest { consistency });
+    fn certificates() -> Vec<v1::Certificate> =
+        Pages certificates.list_certificates(ListCertificatesRequest { page_size }).certificates;
+    fn renew_certificate(host: String) =
+        Write certificates.renew_certificate(RenewCertificateRequest { request_id });
 }
 
 forwarders! {
     fn explain_connection(ExplainConnectionRequest) -> v1::ExplainConnectionResponse =
         Read networks.explain_connection;
+    /// Returns the provider's error, which is empty if the call succeeded.
+    fn test_entry_point(TestEntryPointRequest) -> String = Resumable cluster.test_entry_point.problem;
 }
 
 impl ApiClient {

@@ -3,7 +3,7 @@
 //! Invariant: a command never creates a token twice, because the first token would remain valid without anyone knowing
 //! it.
 
-use skein_proto::v1::{self, CreateTokenRequest, CreateTokenResponse, Token, User};
+use skein_proto::v1::{self, Token, User};
 
 use super::{ApiClient, access, missing};
 use crate::{failure::Result, masters::RetrySafety};
@@ -44,15 +44,15 @@ wrappers! {
         WhenNotDone access.revoke_token(RevokeTokenRequest);
 }
 
+forwarders! {
+    fn create_token(CreateTokenRequest) -> v1::CreateTokenResponse = WhenNotDone access.create_token;
+}
+
 impl ApiClient {
     /// Creates or changes a user.
     pub async fn set_user(&self, user: User) -> Result<User> {
         let request = v1::SetUserRequest { read_all_stacks: !user.restricted, user: Some(user) };
         call!(self, RetrySafety::Write, access.set_user(request), user)
-    }
-
-    pub async fn create_token(&self, request: CreateTokenRequest) -> Result<CreateTokenResponse> {
-        call!(self, RetrySafety::WhenNotDone, access.create_token(request))
     }
 
     /// Returns the time against which tokens expire.

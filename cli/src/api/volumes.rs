@@ -6,15 +6,18 @@ use skein_proto::v1;
 use tonic::Streaming;
 
 use super::{ApiClient, volumes};
-use crate::{
-    failure::{Failure, Result},
-    masters::RetrySafety,
-};
+use crate::{failure::Result, masters::RetrySafety};
 
 wrappers! {
     /// Backs up a replica, or all replicas of a service.
     fn back_up_volumes(target: &str, fresh_start: bool) -> Streaming<v1::CreateVolumeBackupResponse> =
         WhenNotDone volumes.create_volume_backup(CreateVolumeBackupRequest);
+    /// Returns the volumes on all nodes, and the nodes that did not respond. It may take longer than other reads,
+    /// because the masters ask every node.
+    fn volumes() -> v1::ListVolumesResponse = Resumable volumes.list_volumes(ListVolumesRequest);
+    /// Returns the backups of a replica, of a service, or all if `target` is empty.
+    fn volume_backups(target: &str, all_clusters: bool) -> v1::ListVolumeBackupsResponse =
+        WhenNotDone volumes.list_volume_backups(ListVolumeBackupsRequest);
     fn volume_tasks() -> Vec<v1::VolumeTaskStatus> =
         Read volumes.list_volume_tasks(ListVolumeTasksRequest).tasks;
     fn verify_volume_backups() -> Streaming<v1::VerifyVolumeBackupsResponse> =
@@ -37,12 +40,6 @@ forwarders! {
 }
 
 impl ApiClient {
-    /// Returns the volumes on all nodes, and the nodes that did not respond.
-    pub async fn volumes(&self) -> Result<v1::ListVolumesResponse> {
-        // It may take longer than other reads, because the masters ask every node.
-        call!(self, RetrySafety::Resumable, volumes.list_volumes(v1::ListVolumesRequest::default()))
-    }
-
     /// Returns nothing if the node does not respond.
     pub async fn survey_node(&self, node_id: &str, sources: Vec<String>) -> Result<Vec<v1::FoundStorage>> {
         let queries = sources.into_iter().map(|source| v1::StorageQuery { source, ..Default::default() });
@@ -58,7 +55,7 @@ impl ApiClient {
     ) -> Result<Vec<v1::NodeStorage>> {
         let request = v1::SurveyStorageRequest { queries, node_ids, ..Default::default() };
         match call!(self, RetrySafety::Resumable, volumes.survey_storage(request)) {
-            Err(Failure::Refused(why)) if why.code == tonic::Code::PermissionDenied => Ok(Vec::new()),
+            Err(failure) if failure.is_denied() => Ok(Vec::new()),
             response => Ok(response?.nodes),
         }
     }
@@ -69,22 +66,9 @@ impl ApiClient {
         request: v1::LocateProjectRequest,
     ) -> Result<v1::LocateProjectResponse> {
         match call!(self, RetrySafety::Resumable, volumes.locate_project(request)) {
-            Err(Failure::Refused(why)) if why.code == tonic::Code::PermissionDenied => {
-                Ok(v1::LocateProjectResponse::default())
-            }
+            Err(failure) if failure.is_denied() => Ok(v1::LocateProjectResponse::default()),
             response => response,
         }
-    }
-
-    /// Returns the backups of a replica, of a service, or all if `target` is empty.
-    pub async fn volume_backups(
-        &self,
-        target: &str,
-        all_clusters: bool,
-    ) -> Result<v1::ListVolumeBackupsResponse> {
-        let request =
-            v1::ListVolumeBackupsRequest { target: target.to_owned(), all_clusters, ..Default::default() };
-        self.restore_points(request).await
     }
 
     pub async fn cancel_volume_task(&self, id: &str) -> Result<v1::VolumeTaskStatus> {

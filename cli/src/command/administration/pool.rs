@@ -209,8 +209,8 @@ async fn apply(app: &App, file: &Path, dry_run: bool) -> Result<()> {
 
 async fn simulate(app: &App, file: Option<PathBuf>, scale: Vec<(String, u32)>) -> Result<()> {
     let pools = file.map(|file| read(app, &file)).transpose()?.unwrap_or_default();
-    let pools = pools.iter().map(v1::PoolSpec::from).collect();
-    let answer = app.api.simulate_pools(pools, scale.into_iter().collect()).await?;
+    let (pools, replicas) = (pools.iter().map(v1::PoolSpec::from).collect(), scale.into_iter().collect());
+    let answer = app.api.simulate_pools(v1::SimulatePoolsRequest { pools, replicas }).await?;
     app.print_list(&answer.pools)?;
     if matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && answer.unplaced > 0 {
         app.terminal.note(&format!("{} instances would still not fit on any node", answer.unplaced));

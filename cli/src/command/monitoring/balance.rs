@@ -5,7 +5,10 @@ use std::time::Duration;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_output::{OutputFormat, TableRow, columns, json, pretty, text, yaml};
-use skein_proto::v1::{BalanceAlgorithm, EndpointBalance, LoadCounts, PortBalance, Protocol};
+use skein_proto::{
+    convert::duration_to_wire,
+    v1::{BalanceAlgorithm, EndpointBalance, LoadCounts, PortBalance, Protocol},
+};
 
 use crate::{
     app::App,
@@ -48,7 +51,7 @@ pub struct BalanceArgs {
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, args: BalanceArgs) -> Result<()> {
-    let fetch = || app.api.balance(&args.service, args.window, args.by_node);
+    let fetch = || app.api.balance(&args.service, duration_to_wire(args.window), args.by_node);
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) && !args.repeat.watch {
         let ports = fetch().await?;
         let value = Value::Array(ports.iter().map(|port| json::of_message("PortBalance", port)).collect());

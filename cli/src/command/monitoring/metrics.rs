@@ -119,7 +119,7 @@ fn request(args: &QueryArgs) -> Result<QueryMetricsRequest> {
 }
 
 async fn query(app: &App, args: &QueryArgs) -> Result<()> {
-    let answer = app.api.query_metric_range(request(args)?).await?;
+    let answer = app.api.query_metrics(request(args)?).await?;
     for warning in &answer.warnings {
         app.terminal.print_stderr(&format!("warning: {}", text::printable(warning)));
     }

@@ -9,6 +9,7 @@ use std::{collections::HashMap, time::Duration};
 use clap_complete::ArgValueCompleter;
 use serde_json::json;
 use skein_output::{OutputFormat, TableRow, chart, text};
+use skein_proto::{convert::duration_to_wire, v1::QueryMetricsRequest};
 
 use crate::{
     app::App,
@@ -139,7 +140,9 @@ async fn curves(app: &App, expression: &str, label: &str) -> HashMap<String, Vec
     if !is_table(app) {
         return HashMap::new();
     }
-    let answer = app.api.query_metrics(expression, CURVE_RANGE, None).await.unwrap_or_default();
+    let (expression, range) = (expression.to_owned(), Some(duration_to_wire(CURVE_RANGE)));
+    let request = QueryMetricsRequest { expression, range, ..Default::default() };
+    let answer = app.api.query_metrics(request).await.unwrap_or_default();
     let named = answer.curves.into_iter().filter_map(|mut curve| {
         let name = curve.labels.remove(label)?;
         Some((name, curve.values))

@@ -92,7 +92,7 @@ pub async fn run(app: &App, command: InstanceCommand) -> Result<()> {
         InstanceCommand::Inspect { instance } => app.print_one(&find(app, &instance).await?),
         InstanceCommand::Restart { instance, wait } => {
             let instance = find(app, &instance).await?;
-            let service = app.api.restart_instance(&instance).await?;
+            let service = app.api.restart_instance(&instance.service_id, &instance.id).await?;
             app.print_done(&instance, &format!("{} restarting", instance.name))?;
             progress::wait(app, vec![WaitGoal::running(&service)], &wait).await
         }
