@@ -10,7 +10,6 @@ pub mod backups;
 pub mod certificates;
 pub mod liveness;
 pub mod observer;
-pub mod pools;
 pub mod reboots;
 pub mod state_comparison;
 pub mod upgrade;

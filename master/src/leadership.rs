@@ -6,25 +6,26 @@
 //!
 //! See `master/consensus` for elections.
 
+pub mod cluster_metrics;
 mod driver;
 mod effects;
 mod failure_logs;
 mod inputs;
+mod recorder;
 mod sources;
 mod time_reset;
 
-use std::{collections::BTreeSet, error::Error, path::PathBuf, sync::Arc, time::Duration};
+use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use skein_common::ClusterId;
-use skein_common::NodeId;
 use skein_master_consensus::{
     shared::ErasedArc,
     state_scans,
     store::{MemberNode, MembershipError, Store},
 };
-use skein_master_leader::{LeaderSettings, epoch::LeaderEpoch};
-use skein_master_metrics::alerting::AlertFacts;
+use skein_master_leader::{LeaderSettings, effect::PoolStatus, epoch::LeaderEpoch};
 use skein_master_planner::liveness::LivenessConfig;
 use skein_master_state::{
     Command, CommandKind, CommandOutcome, FeatureLevel, access::AccessCommand, command::Actor,
@@ -41,20 +42,15 @@ use crate::{
     backup::BackupManager,
     controllers::{
         alerts::LeaderAlerts, autoscaler::LeaderAutoscaling, backups, certificates::CertificateLoop,
-        observer::Observer, pools::LeaderPools, state_comparison, upgrade,
+        observer::Observer, state_comparison, upgrade,
     },
     images::LeaderImages,
-    measurements::{
-        Measurements,
-        cluster_metrics::{ClusterMetrics, LeaderFacts, recorder},
-        stored::StoredMetrics,
-    },
+    measurements::{Measurements, stored::StoredMetrics},
     notify::Notifier,
     provider::ProviderContext,
     security::{Security, pool_join_tokens::PoolJoinTokens},
     sessions::{
         DispatchState, ReportSinks, SessionContext, admission::SessionAdmission, dispatcher::DispatchDriver,
-        registry::SessionRegistry,
     },
     term_task_group::TermTaskGroup,
     volumes::{HolderLinks, LeaderVolumes, VolumeStreams},
@@ -82,11 +78,12 @@ pub struct LeaderServices {
     pub volumes: Arc<LeaderVolumes>,
     pub images: Arc<LeaderImages>,
     pub measurements: Measurements,
-    pub metrics: Arc<ClusterMetrics>,
+    pub backups: BackupManager,
     pub stored_metrics: Arc<StoredMetrics>,
     pub autoscaler: Arc<LeaderAutoscaling>,
-    pub pools: Arc<LeaderPools>,
-    pub alerts: Arc<LeaderAlerts>,
+    /// What the leader knows about pools in addition to the replicated state.
+    pub pools: Mutex<PoolStatus>,
+    pub alerts: LeaderAlerts,
 }
 
 /// Gives access to the leader's services while this master is the leader.
@@ -260,19 +257,6 @@ async fn flush_log(store: &Store) {
 /// Builds the services that the API uses from the session context.
 fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
     let SessionContext { dispatch, receivers, tasks, .. } = &sessions;
-    let alerts = Arc::new(LeaderAlerts::new(config.notifier.clone()));
-    let metrics = ClusterMetrics {
-        security: config.security.clone(),
-        store: config.store.clone(),
-        measurements: receivers.measurements.clone(),
-        leader: Box::new(MetricSources {
-            sessions: dispatch.registry.clone(),
-            heard: receivers.heard.clone(),
-            alerts: alerts.clone(),
-        }),
-        backups: config.backups.clone(),
-        stored: config.stored_metrics.clone(),
-    };
     let volumes = VolumeStreams::new("volume tasks", dispatch.registry.clone(), tasks.clone());
     let images = LeaderImages::new(&sessions);
     let holders = HolderLinks::new(images.clone(), sessions.epoch);
@@ -290,10 +274,10 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
         stored_metrics: config.stored_metrics.clone(),
         exec,
         measurements: receivers.measurements.clone(),
-        metrics: Arc::new(metrics),
+        backups: config.backups.clone(),
         autoscaler: receivers.autoscaler.clone(),
-        pools: Arc::default(),
-        alerts,
+        pools: Mutex::default(),
+        alerts: LeaderAlerts { notifier: config.notifier.clone(), facts: Mutex::default() },
         sessions: Arc::new(sessions),
     }
 }
@@ -301,7 +285,7 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
 /// Starts the control loops, which stop with the leader's epoch. Loops that change what runs do not start until an open
 /// recovery has finished.
 fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>) {
-    let LeaderServices { sessions, measurements, metrics, .. } = &**services;
+    let LeaderServices { sessions, measurements, .. } = &**services;
     let (store, tasks) = (&config.store, &sessions.tasks);
     let dispatcher = DispatchDriver::new(sessions.clone());
     tasks.spawn_vital("dispatcher", |stop| dispatcher.run(stop));
@@ -309,7 +293,7 @@ fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>
     driver::start(controllers, services, &config.providers());
     let backups = config.backups.clone();
     tasks.spawn_vital("backups", |stop| backups::run(store.clone(), backups, stop));
-    tasks.spawn_vital("recorder", |stop| recorder::run(metrics.clone(), stop));
+    tasks.spawn_vital("recorder", |stop| recorder::run(services.clone(), stop));
     let stored = config.stored_metrics.clone();
     tasks.spawn_until_end(stored.follow(store.clone(), measurements.history.clone(), sessions.epoch));
     tasks.spawn_vital_until_end("upgrade", upgrade::run(store.clone()));
@@ -424,26 +408,5 @@ pub async fn announce(store: Store, me: MemberNode, is_listed: bool) {
             }
         }
         sleep(pause).await;
-    }
-}
-
-#[derive(Debug)]
-struct MetricSources {
-    sessions: Arc<SessionRegistry>,
-    heard: Arc<NodeContacts>,
-    alerts: Arc<LeaderAlerts>,
-}
-
-impl LeaderFacts for MetricSources {
-    fn connected_nodes(&self) -> BTreeSet<NodeId> {
-        self.sessions.nodes()
-    }
-
-    fn held_nodes(&self) -> BTreeSet<NodeId> {
-        self.heard.held()
-    }
-
-    fn alerts(&self) -> AlertFacts {
-        self.alerts.facts()
     }
 }

@@ -3,7 +3,6 @@
 //! Invariant: a node without a session has neither usage nor load, which means "unknown", never "zero". Its history
 //! remains.
 
-pub mod cluster_metrics;
 mod history;
 pub mod load;
 pub mod node_conditions;

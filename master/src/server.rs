@@ -49,9 +49,8 @@ use crate::{
     certificates::present_console_certificate,
     controllers::backups,
     grpc::{Api, ApiParts, response::watch::WatchSpawner},
-    leadership::{self, LeaderConfig, LeaderHandle},
+    leadership::{self, LeaderConfig, LeaderHandle, cluster_metrics},
     measurements::{
-        cluster_metrics,
         stored::{StoredMetrics, replication},
         targets,
     },
@@ -467,10 +466,7 @@ impl BoundMaster {
 async fn serve_metrics(address: SocketAddr, store: Store, leader: LeaderHandle, stop: CancellationToken) {
     let listed = store.clone();
     let targets = move || targets::list(&listed.snapshot()).to_string();
-    let page = move || {
-        let services = leader.try_services();
-        cluster_metrics::exposition(&store, services.as_ref().map(|services| &*services.metrics))
-    };
+    let page = move || cluster_metrics::exposition(&store, leader.try_services().as_deref());
     scrape::serve(address, ScrapePages { metrics: Arc::new(page), targets: Some(Arc::new(targets)) }, stop)
         .await;
 }

@@ -8,15 +8,10 @@ use crate::notify::Notifier;
 #[derive(Debug, Default)]
 pub struct LeaderAlerts {
     pub notifier: Notifier,
-    facts: Mutex<AlertFacts>,
+    pub(crate) facts: Mutex<AlertFacts>,
 }
 
 impl LeaderAlerts {
-    #[must_use]
-    pub fn new(notifier: Notifier) -> Self {
-        Self { notifier, facts: Mutex::default() }
-    }
-
     #[must_use]
     pub fn facts(&self) -> AlertFacts {
         self.facts.lock().clone()

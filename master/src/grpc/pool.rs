@@ -33,7 +33,7 @@ use super::{
     request::{decode, forward_to_leader::on_leader, read, write::RequestValidator},
     response::view,
 };
-use crate::{blocking, controllers::pools::LeaderPools, current_call, status::CallError};
+use crate::{blocking, current_call, leadership::LeaderServices, status::CallError};
 
 /// How long a manually set size is kept by default.
 const DEFAULT_HOLD: Duration = Duration::from_secs(600);
@@ -49,13 +49,13 @@ impl PoolService for Api {
         let leader = on_leader!(self, PoolServiceClient::get_pool(&request));
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         let pool = find(&state, &request.into_inner().pool).map_err(CallError::from)?;
-        Ok(Response::new(v1::GetPoolResponse { pool: Some(shown(&pool, Some(&leader.pools))) }))
+        Ok(Response::new(v1::GetPoolResponse { pool: Some(shown(&pool, Some(&leader))) }))
     }
 
     async fn list_pools(&self, request: Call<v1::ListPoolsRequest>) -> RpcResult<v1::ListPoolsResponse> {
         let leader = on_leader!(self, PoolServiceClient::list_pools(&request));
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
-        let pools = state.pools().map(|pool| shown(pool, Some(&leader.pools))).collect();
+        let pools = state.pools().map(|pool| shown(pool, Some(&leader))).collect();
         let limit = state.settings().config.pools.max_hourly_cost;
         let max_hourly_cost = limit.map(|limit| limit.to_string()).unwrap_or_default();
         Ok(Response::new(v1::ListPoolsResponse { pools, max_hourly_cost }))
@@ -158,7 +158,7 @@ impl PoolService for Api {
         let wire = request.into_inner();
         let specs = specs(wire.pools).map_err(CallError::from)?;
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
-        let listings = leader.pools.listings();
+        let listings = leader.pools.lock().listings.clone();
         let now = self.store.now();
         let simulated = blocking::run(move || simulate(&state, specs, wire.replicas, listings, now)).await;
         Ok(Response::new(simulated.map_err(CallError::from)?))
@@ -202,15 +202,16 @@ fn find(state: &ClusterState, reference: &str) -> Result<Arc<Pool>, Rejection> {
     found.ok_or_else(|| Rejection::NotFound { kind: ObjectKind::Pool, id: reference.to_owned() })
 }
 
-fn shown(pool: &Pool, leader: Option<&LeaderPools>) -> v1::Pool {
-    let waiting = leader.map(|leader| leader.note(pool.id)).unwrap_or_default();
+fn shown(pool: &Pool, leader: Option<&LeaderServices>) -> v1::Pool {
+    let waiting =
+        leader.and_then(|leader| leader.pools.lock().notes.get(&pool.id).cloned()).unwrap_or_default();
     let note = match pool.obstacles.first_key_value() {
         // This one can last for weeks, so it must not hide why the pool does not scale.
         Some((PoolObstacle::Unverified, text)) if !waiting.is_empty() => format!("{waiting}; {text}"),
         Some((_, text)) => text.clone(),
         None => waiting,
     };
-    let listing = leader.and_then(|leader| leader.listings().remove(&pool.id));
+    let listing = leader.and_then(|leader| leader.pools.lock().listings.get(&pool.id).cloned());
     let listed_at = listing.as_ref().map(|listing| timestamp_to_wire(listing.at));
     let measured = pool.measured.as_ref().map(|measured| measured.capacity);
     let node_capacity = measured.or_else(|| Some(listing?.template?.capacity)).map(Into::into);

@@ -4,7 +4,7 @@
 //!
 //! See `inputs` and `effects` for their I/O.
 
-use std::{error::Error, future::pending, sync::Arc};
+use std::{collections::BTreeMap, error::Error, future::pending, sync::Arc};
 
 use futures_util::{FutureExt as _, future::join_all};
 use skein_common::{Revision, Timestamp};
@@ -36,9 +36,11 @@ pub(super) fn time(leader: &LeaderServices) -> LeaderTime {
 pub(super) fn start(runners: Vec<Runner>, leader: &ErasedArc<LeaderServices>, providers: &ProviderContext) {
     for runner in runners {
         let (sender, events) = mpsc::unbounded_channel();
+        let (context, providers) = (providers.clone(), BTreeMap::new());
+        let effects = Effects { leader: leader.clone(), context, providers, events: sender };
         let driver = Driver {
             leader: leader.clone(),
-            effects: Effects::new(leader.clone(), providers.clone(), sender),
+            effects: effects,
             events,
             feed: None,
             applied: leader.sessions.store.changed(),

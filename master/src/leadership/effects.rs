@@ -24,21 +24,13 @@ use crate::{
 };
 
 pub(super) struct Effects {
-    leader: ErasedArc<LeaderServices>,
-    context: ProviderContext,
-    providers: BTreeMap<PoolId, (Arc<ProviderSettings>, Arc<dyn Provider>)>,
-    events: UnboundedSender<Event>,
+    pub leader: ErasedArc<LeaderServices>,
+    pub context: ProviderContext,
+    pub providers: BTreeMap<PoolId, (Arc<ProviderSettings>, Arc<dyn Provider>)>,
+    pub events: UnboundedSender<Event>,
 }
 
 impl Effects {
-    pub(super) fn new(
-        leader: ErasedArc<LeaderServices>,
-        context: ProviderContext,
-        events: UnboundedSender<Event>,
-    ) -> Self {
-        Self { leader, context, providers: BTreeMap::new(), events }
-    }
-
     pub(super) fn start(&mut self, effect: Effect) {
         let leader = self.leader.clone();
         match effect {
@@ -100,7 +92,7 @@ impl Effects {
             Effect::PublishPools(status) => {
                 let state = leader.sessions.store.snapshot();
                 self.providers.retain(|pool, _| state.pool(*pool).is_some());
-                leader.pools.publish(status);
+                *leader.pools.lock() = status;
             }
             Effect::PublishAlerts(facts) => leader.alerts.publish(facts),
         }

@@ -1,6 +1,6 @@
 //! The recent values of all metrics, which the leader uses to serve queries and evaluate alert rules.
 //!
-//! See `cluster_metrics` for how and when the values are computed.
+//! See `leadership/cluster_metrics.rs` for how and when the values are computed.
 
 use std::{sync::OnceLock, time::Duration};
 

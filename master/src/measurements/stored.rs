@@ -46,7 +46,7 @@ pub struct StoredMetrics {
     readers: RwLock<()>,
     warned_at: Mutex<Option<Instant>>,
     /// The free bytes that each other master reported with its last list of blocks, by name.
-    pub(super) peer_disks: Mutex<BTreeMap<String, u64>>,
+    pub(crate) peer_disks: Mutex<BTreeMap<String, u64>>,
 }
 
 impl StoredMetrics {

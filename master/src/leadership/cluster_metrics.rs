@@ -4,82 +4,64 @@
 //! Invariant: the recorded history, alert rules and scrapers all use the same samples. Only the leader reports cluster
 //! metrics, so sums across masters are correct.
 
-pub mod recorder;
+use std::time::Duration;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
-
-use skein_common::NodeId;
 use skein_common::{
     Timestamp,
     metric::{load::LoadSums, process},
 };
 use skein_master_consensus::store::{Role, Store};
-use skein_master_metrics::alerting::AlertFacts;
 use skein_master_metrics::{
     catalogue::{self, ClusterFacts, MasterFacts, MemberFacts},
     series::{Sample, SeriesLimits},
 };
 use skein_master_planner::disruption::relief_blockers;
 
-use super::{Measurements, load, stored::StoredMetrics};
-use crate::{backup::BackupManager, certificates::CertificateReader, security::Security};
+use super::LeaderServices;
+use crate::{
+    certificates::CertificateReader,
+    measurements::{Measurements, load},
+};
 
-/// What the leader's sessions and control loops know.
-pub trait LeaderFacts: std::fmt::Debug + Send + Sync {
-    fn connected_nodes(&self) -> BTreeSet<NodeId>;
-    fn held_nodes(&self) -> BTreeSet<NodeId>;
-    fn alerts(&self) -> AlertFacts;
-}
-
-/// The inputs from which cluster metrics are computed.
-#[derive(Debug)]
-pub struct ClusterMetrics {
-    pub store: Store,
-    pub security: Security,
-    pub measurements: Measurements,
-    pub leader: Box<dyn LeaderFacts>,
-    pub backups: BackupManager,
-    pub stored: Arc<StoredMetrics>,
-}
-
-impl ClusterMetrics {
+impl LeaderServices {
     /// Records the current samples in the history.
-    pub fn record(&self) {
-        self.measurements.history.record(&self.store, |now| {
+    pub(super) fn record_metrics(&self) {
+        self.measurements.history.record(&self.sessions.store, |now| {
             let mut samples = self.samples(now, SeriesLimits::default().series);
             // A scraper gets these from the other masters themselves.
-            samples.extend(catalogue::of_peer_disks(&self.stored.peer_disks.lock()));
+            samples.extend(catalogue::of_peer_disks(&self.stored_metrics.peer_disks.lock()));
             samples
         });
     }
 
     fn samples(&self, now: Timestamp, max_samples: usize) -> Vec<Sample> {
-        let state = self.store.snapshot();
+        let state = self.sessions.store.snapshot();
         let Measurements { usage, load, conditions, history, .. } = &self.measurements;
         let recent = load.recent(load::KEEP);
         let load =
             LoadSums::of(recent.iter().map(|(node, reports)| (*node, reports.iter().map(AsRef::as_ref))));
         let tally = history.counters();
         let facts = ClusterFacts {
-            certificate_expiry: &CertificateReader { state: &state, security: &self.security }.expiry_times(),
+            certificate_expiry: &CertificateReader { state: &state, security: &self.sessions.security }
+                .expiry_times(),
             now,
             state: &state,
             hosts: &usage.hosts(),
             usage: &usage.containers(),
             load: &load,
-            sessions: &self.leader.connected_nodes(),
-            held: &self.leader.held_nodes(),
+            sessions: &self.sessions.dispatch.registry.nodes(),
+            held: &self.sessions.receivers.heard.held(),
             degraded: &conditions.degraded(&state),
             relief_blockers: &relief_blockers(&state, now).map(|(node, one)| (node, one.service)).collect(),
             tally: &tally,
             planner: &history.planner.read(),
             series: history.facts(),
-            alerts: &self.leader.alerts(),
+            alerts: &self.alerts.facts(),
             backups: self.backups.facts(),
             clock_set: history.clock_set(),
         };
         let mut samples = catalogue::of_cluster(&facts, max_samples);
-        samples.extend(of_master(&self.store));
+        samples.extend(of_master(&self.sessions.store));
         samples
     }
 }
@@ -120,7 +102,7 @@ fn of_master(store: &Store) -> Vec<Sample> {
 
 /// The metrics that this master exposes to a scraper. Only the leader has the `cluster` metrics.
 #[must_use]
-pub fn exposition(store: &Store, cluster: Option<&ClusterMetrics>) -> String {
+pub fn exposition(store: &Store, cluster: Option<&LeaderServices>) -> String {
     let samples = match cluster {
         Some(cluster) => cluster.samples(store.now(), usize::MAX),
         None => of_master(store),

@@ -4,14 +4,14 @@
 //!
 //! See `series` for the storage and `alerts` for rule evaluation.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use skein_master_consensus::state_scans;
+use skein_master_consensus::{shared::ErasedArc, state_scans};
 use skein_master_metrics::series::RECORD_EVERY;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
-use super::ClusterMetrics;
+use super::LeaderServices;
 
 /// Delay of the first recording after the start of leadership. Agents usually find the new leader within this time.
 const FIRST_AFTER: Duration = Duration::from_secs(2);
@@ -19,8 +19,8 @@ const FIRST_AFTER: Duration = Duration::from_secs(2);
 const FIRST_AFTER_PER_NODE: Duration = Duration::from_millis(2);
 
 /// Runs until `stop`.
-pub async fn run(metrics: Arc<ClusterMetrics>, stop: CancellationToken) {
-    let nodes = u32::try_from(metrics.store.snapshot().node_count()).unwrap_or(u32::MAX);
+pub async fn run(leader: ErasedArc<LeaderServices>, stop: CancellationToken) {
+    let nodes = u32::try_from(leader.sessions.store.snapshot().node_count()).unwrap_or(u32::MAX);
     let first = (FIRST_AFTER_PER_NODE * nodes).clamp(FIRST_AFTER, RECORD_EVERY);
     let mut ticks = interval_at(Instant::now() + first, RECORD_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -30,9 +30,9 @@ pub async fn run(metrics: Arc<ClusterMetrics>, stop: CancellationToken) {
             () = stop.cancelled() => return,
             _ = ticks.tick() => {}
         }
-        let metrics = Arc::clone(&metrics);
-        let instances = metrics.store.snapshot().instance_count();
-        let record = move || state_scans::in_background(instances, || metrics.record());
+        let leader = leader.clone();
+        let instances = leader.sessions.store.snapshot().instance_count();
+        let record = move || state_scans::in_background(instances, || leader.record_metrics());
         // This takes several milliseconds with a thousand services, so it runs on a blocking thread.
         let recorded = tokio::task::spawn_blocking(record).await;
         if recorded.is_err_and(|error| error.is_panic()) {
