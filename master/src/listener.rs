@@ -11,7 +11,7 @@ pub mod coalescing_stream;
 use std::{
     collections::HashMap,
     convert::Infallible,
-    fmt, io,
+    io,
     net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::Arc,
@@ -19,7 +19,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, MaybeDone, maybe_done},
+};
 use parking_lot::Mutex;
 use rustls::server::Acceptor;
 use skein_common::access::Digest;
@@ -94,48 +97,21 @@ pub enum PeerKind {
 }
 
 /// A connection that is ready for HTTP.
-#[derive(Debug)]
 pub struct AcceptedConnection {
     stream: Box<dyn Transport>,
-    peer: Peer,
-    /// Set only for connections between masters.
-    key_end: Option<KeyEnd>,
+    pub peer: Peer,
+    /// Closes a connection between masters a grace period after its cluster key was replaced.
+    key_end: Option<MaybeDone<BoxFuture<'static, ()>>>,
     /// A slice of anonymous input was just read, so its calls run before the next read.
     must_yield: bool,
-    is_http1: bool,
-}
-
-/// Closes a connection a grace period after its cluster key was replaced.
-struct KeyEnd {
-    end: Pin<Box<dyn Future<Output = ()> + Send>>,
-    has_come: bool,
-}
-
-impl KeyEnd {
-    fn new(replaced: CancellationToken) -> Self {
-        let end = Box::pin(async move {
-            replaced.cancelled().await;
-            sleep(FORMER_KEY_ENDS_AFTER).await;
-        });
-        Self { end, has_come: false }
-    }
-
-    fn has_come(&mut self, context: &mut Context<'_>) -> bool {
-        self.has_come = self.has_come || self.end.as_mut().poll(context).is_ready();
-        self.has_come
-    }
-}
-
-impl fmt::Debug for KeyEnd {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "KeyEnd({})", self.has_come)
-    }
+    /// HTTP/1.1 is offered only under TLS on the API port.
+    pub is_http1: bool,
 }
 
 /// A TCP, TLS or Unix stream.
-trait Transport: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {}
+trait Transport: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Transport for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Transport for S {}
 
 /// Counts each client's unfinished handshakes, so that one client cannot lock out the others.
 #[derive(Debug, Clone, Default)]
@@ -226,19 +202,12 @@ pub fn accept(listener: TcpListener, port: PortKind, security: Security) -> Inco
 pub fn accept_local(listener: UnixListener) -> Incoming {
     let (accepted, links) = mpsc::channel(ACCEPTED);
     let accepting = Box::pin(async move {
-        let peer = Peer { address: None, kind: PeerKind::Socket, account: None };
         loop {
             let Ok((stream, _)) = listener.accept().await else {
                 sleep(RETRY_AFTER).await;
                 continue;
             };
-            let link = AcceptedConnection {
-                stream: Box::new(stream),
-                peer: peer.clone(),
-                key_end: None,
-                must_yield: false,
-                is_http1: false,
-            };
+            let link = AcceptedConnection::new(Box::new(stream), None, PeerKind::Socket);
             drop(accepted.send(link).await);
         }
     });
@@ -252,13 +221,7 @@ async fn shake_hands(
     security: &Security,
 ) -> io::Result<AcceptedConnection> {
     stream.set_nodelay(true)?;
-    let link = |stream: Box<dyn Transport>, kind| AcceptedConnection {
-        stream,
-        peer: Peer { address: Some(address), kind, account: None },
-        key_end: None,
-        must_yield: false,
-        is_http1: false,
-    };
+    let link = |stream: Box<dyn Transport>, kind| AcceptedConnection::new(stream, Some(address), kind);
     let is_tls = security.has_key() && begins_with_tls(&stream).await?;
     match port {
         PortKind::Api if is_tls => {
@@ -271,7 +234,8 @@ async fn shake_hands(
         PortKind::Cluster if is_tls => {
             let (stream, replaced) = accept_master_tls(stream, security).await?;
             let link = link(Box::new(stream), PeerKind::Master);
-            Ok(AcceptedConnection { key_end: Some(KeyEnd::new(replaced)), ..link })
+            let end = replaced.cancelled_owned().then(|()| sleep(FORMER_KEY_ENDS_AFTER));
+            Ok(AcceptedConnection { key_end: Some(maybe_done(end.boxed())), ..link })
         }
         // The API responds to plaintext clients with an error that explains what to do.
         PortKind::Api => Ok(link(Box::new(stream), PeerKind::Plain)),
@@ -322,15 +286,9 @@ async fn accept_master_tls(
 }
 
 impl AcceptedConnection {
-    #[must_use]
-    pub const fn peer(&self) -> &Peer {
-        &self.peer
-    }
-
-    /// HTTP/1.1 is offered only under TLS on the API port.
-    #[must_use]
-    pub const fn is_http1(&self) -> bool {
-        self.is_http1
+    fn new(stream: Box<dyn Transport>, address: Option<SocketAddr>, kind: PeerKind) -> Self {
+        let peer = Peer { address, kind, account: None };
+        Self { stream, peer, key_end: None, must_yield: false, is_http1: false }
     }
 }
 
@@ -340,7 +298,7 @@ impl AsyncRead for AcceptedConnection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.key_end.as_mut().is_some_and(|end| end.has_come(context)) {
+        if self.key_end.as_mut().is_some_and(|end| end.poll_unpin(context).is_ready()) {
             // Report EOF, as if the peer had closed the connection.
             return Poll::Ready(Ok(()));
         }
@@ -391,7 +349,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let mut incoming = accept(listener, PortKind::Api, Security::default());
         let client = TcpStream::connect(address).await.unwrap();
-        assert_eq!(incoming.next().await.peer().address, client.local_addr().ok());
+        assert_eq!(incoming.next().await.peer.address, client.local_addr().ok());
         drop(incoming);
         // No other task runs in between, because this runtime has one thread.
         let refused = std::net::TcpStream::connect(address).unwrap_err();

@@ -241,8 +241,8 @@ async fn serve_connection(
     service: Handler,
     stop: CancellationToken,
 ) {
-    let account = link.peer().account.clone();
-    let peer = link.peer().clone();
+    let account = link.peer.account.clone();
+    let peer = link.peer.clone();
     let service = Handler::new(move |mut request| {
         request.extensions_mut().insert(peer.clone());
         service.handle_request(request)
@@ -254,7 +254,7 @@ async fn serve_connection(
         }
     };
     let served = async {
-        if link.is_http1() {
+        if link.is_http1 {
             return serve_http1(link, service, closing).boxed().await;
         }
         let service = service_fn(move |request: Request<body::Incoming>| {
