@@ -24,7 +24,7 @@ use skein_proto::{
 };
 
 use crate::{
-    connection::Connection,
+    connection::{ClientCredentials, Connection},
     failure::{Failure, Result},
     masters::{FailoverClient, RetrySafety},
 };
@@ -379,6 +379,11 @@ impl ApiClient {
     pub fn new(masters: FailoverClient, stale: bool) -> Self {
         let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
         Self { masters, consistency: consistency.into() }
+    }
+
+    /// A client that does not report why it waits.
+    pub fn silent(addresses: Vec<String>, access: ClientCredentials, timeout: Duration) -> Self {
+        Self::new(FailoverClient::new(addresses, access, timeout, Box::new(|_| {})), false)
     }
 
     /// Returns the services that have all these labels. An empty value matches any value.

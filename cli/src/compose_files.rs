@@ -9,7 +9,7 @@ use std::{
 use skein_common::service::ServiceSpec;
 use skein_compose as compose;
 use skein_compose::{
-    ComposeInput, ComposeSource, STACK_LABEL, Stack,
+    ComposeInput, ComposeSource, Stack,
     input::encoding,
     project::{self, ProjectOptions},
 };
@@ -116,7 +116,7 @@ pub async fn read_in_deployed_dialect(
 }
 
 async fn deployed_specs(app: &App, stack: &str) -> Result<Vec<ServiceSpec>> {
-    let services = app.api.services(&[(STACK_LABEL, stack)]).await?;
+    let services = app.api.stack_services(stack).await?;
     Ok(services.iter().filter(|one| !one.deleting && !is_run(one)).filter_map(spec_of).collect())
 }
 

@@ -123,6 +123,10 @@ pub struct UnmetGoal {
 }
 
 impl UnmetGoal {
+    pub fn timed_out(name: &str, message: String, next: &str) -> Self {
+        Self { name: name.to_owned(), obstacle: UnmetGoalReason::TimedOut, message, next: next.to_owned() }
+    }
+
     pub fn json(&self) -> Value {
         json!({
             "name": self.name,

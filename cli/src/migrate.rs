@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fs};
 
-use skein_compose::{STACK_LABEL, service_name, stack::name_of_folder};
+use skein_compose::{service_name, stack::name_of_folder};
 use skein_output::service::{is_run, name};
 
 use crate::{app::App, failure::Result, project::Project};
@@ -53,7 +53,7 @@ pub async fn settle(app: &App, mut project: Project, effect: CommandEffect) -> R
     let Some(earlier) = project.earlier.take() else { return Ok(project) };
     // The files themselves name that stack, so it cannot be another project's.
     let has_capitals = earlier.0.eq_ignore_ascii_case(&project.name);
-    if has_capitals && !app.api.services(&[(STACK_LABEL, &earlier.1)]).await?.is_empty() {
+    if has_capitals && !app.api.stack_services(&earlier.1).await?.is_empty() {
         (project.name, project.stack) = earlier;
         return Ok(project);
     }

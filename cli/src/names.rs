@@ -1,6 +1,5 @@
 //! Lists the names of objects in the cluster, for suggestions and shell completion.
 
-use skein_compose::STACK_LABEL;
 use skein_output::{
     node,
     service::{self, StackSummary, is_run},
@@ -77,7 +76,7 @@ pub async fn all(api: &ApiClient, kind: NameKind) -> Result<Vec<String>> {
         NameKind::Instance => api.instances("", "").await?.into_iter().map(|one| one.name).collect(),
         NameKind::Node => api.nodes().await?.iter().map(|one| node::name(one).to_owned()).collect(),
         NameKind::Stack => {
-            let services = api.services(&[(STACK_LABEL, "")]).await?;
+            let services = api.stack_services("").await?;
             StackSummary::of(&services).into_iter().map(|stack| stack.name).collect()
         }
         NameKind::Config => api.configs().await?.into_iter().filter_map(|one| Some(one.spec?.name)).collect(),

@@ -57,17 +57,17 @@ pub enum WaitGoal {
 impl WaitGoal {
     /// Waits until the service runs its current spec.
     pub fn running(service: &Service) -> Self {
-        Self::Running {
-            id: service.id.clone(),
-            name: name(service).to_owned(),
-            generation: service.generation,
-            until_started: false,
-        }
+        let (id, name) = (service.id.clone(), name(service).to_owned());
+        Self::Running { id, name, generation: service.generation, until_started: false }
     }
 
     pub fn started(service: &Service) -> Self {
         let (id, name) = (service.id.clone(), name(service).to_owned());
         Self::Running { id, name, generation: service.generation, until_started: true }
+    }
+
+    pub fn removed(service: &Service) -> Self {
+        Self::Removed { id: service.id.clone(), name: name(service).to_owned() }
     }
 
     fn name(&self) -> &str {
@@ -390,12 +390,8 @@ impl<'a> GoalTracker<'a> {
     fn timed_out_goals(&self, standings: &[GoalStatus]) -> Vec<UnmetGoal> {
         let open = self.goals.iter().zip(standings).filter(|(_, standing)| !standing.reached);
         let unreached = |(goal, standing): (&WaitGoal, &GoalStatus)| {
-            standing.stuck.clone().unwrap_or_else(|| UnmetGoal {
-                name: goal.name().to_owned(),
-                obstacle: UnmetGoalReason::TimedOut,
-                message: standing.text.clone(),
-                next: next_command(goal),
-            })
+            let timed_out = || UnmetGoal::timed_out(goal.name(), standing.text.clone(), &next_command(goal));
+            standing.stuck.clone().unwrap_or_else(timed_out)
         };
         open.map(unreached).collect()
     }

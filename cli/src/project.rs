@@ -8,7 +8,7 @@ use std::{
 use serde_json::Value;
 use skein_common::REDACTED;
 use skein_compose::{
-    ComposeInput, ComposeSource, PROFILES_VARIABLE, STACK_LABEL, Stack,
+    ComposeInput, ComposeSource, PROFILES_VARIABLE, Stack,
     canonical::{self, CanonicalOptions},
     diagnostic::suggest,
     input::paths,
@@ -312,7 +312,7 @@ impl Project {
 
     /// Returns these services from the cluster, or all if there are none.
     pub async fn deployed(&self, app: &App, keys: &[String]) -> Result<Vec<Service>> {
-        let mut found = app.api.services(&[(STACK_LABEL, &self.stack)]).await?;
+        let mut found = app.api.stack_services(&self.stack).await?;
         found.retain(|service| !is_run(service));
         let wanted: Vec<_> = keys.iter().map(|key| self.key(&self.service_name(key)).to_owned()).collect();
         let known: Vec<_> = found.iter().map(|service| self.key(name(service))).collect();

@@ -13,7 +13,7 @@ mod withheld_source;
 use std::{collections::BTreeSet, io};
 
 use skein_common::{image::with_tag, service::Mount};
-use skein_compose::{ProjectPath, STACK_LABEL, Stack, StackService};
+use skein_compose::{ProjectPath, Stack, StackService};
 use skein_output::text::{bytes, printable};
 use skein_project_files::{
     PackCache, PackedFiles, PhysicalPath, WritableMount, lacks_ignored_content, pack_files, tracked_digest,
@@ -65,7 +65,7 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<()> {
     if stack.paths.iter().all(|path| path.reference.is_some()) {
         return Ok(());
     }
-    let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    let known = app.api.stack_services(&stack.name).await?;
     withhold_source_data(stack, &known);
     let mounts = mounts_of(&known);
     let deployed: BTreeSet<_> =
@@ -227,7 +227,7 @@ fn check_mount_point(stack: &Stack, path: &ProjectPath) -> Result<()> {
 }
 
 async fn deployed_mounts(app: &App, stack: &Stack) -> Result<Vec<Mount>> {
-    Ok(mounts_of(&app.api.services(&[(STACK_LABEL, &stack.name)]).await?))
+    Ok(mounts_of(&app.api.stack_services(&stack.name).await?))
 }
 
 fn mounts_of(known: &[Service]) -> Vec<Mount> {

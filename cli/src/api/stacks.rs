@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use skein_compose::STACK_LABEL;
 use skein_proto::{convert::duration_to_wire, v1};
 
 use super::{ApiClient, missing, request_id, stacks};
@@ -25,6 +26,11 @@ forwarders! {
 }
 
 impl ApiClient {
+    /// Returns the services of a stack with their runs, or those of all stacks if `stack` is empty.
+    pub async fn stack_services(&self, stack: &str) -> Result<Vec<v1::Service>> {
+        self.services(&[(STACK_LABEL, stack)]).await
+    }
+
     pub async fn explain_availability(
         &self,
         stack: &str,

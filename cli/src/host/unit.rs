@@ -18,7 +18,6 @@ use crate::{
     api::ApiClient,
     connection::ClientCredentials,
     failure::{Failure, Result},
-    masters::FailoverClient,
 };
 
 const SETTINGS: &str = "/etc/skein";
@@ -133,11 +132,7 @@ impl Installation {
 
     /// A client for this machine's master, regardless of the user's context.
     pub fn master_api(&self, timeout: Duration) -> ApiClient {
-        let socket = self.master_socket();
-        ApiClient::new(
-            FailoverClient::new(vec![socket], ClientCredentials::default(), timeout, Box::new(|_| {})),
-            false,
-        )
+        ApiClient::silent(vec![self.master_socket()], ClientCredentials::default(), timeout)
     }
 }
 

@@ -9,7 +9,7 @@ use skein_proto::v1::GetEntryPointResponse;
 use super::poll::Poller;
 use crate::{
     app::App,
-    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal},
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -60,12 +60,9 @@ pub async fn wait(app: &App, node: &str, limit: Duration) -> Result<()> {
         }
         if !poller.again().await {
             let fix = if is_failing { "fix the provider and " } else { "" };
-            return Err(Failure::NotConverged(vec![UnmetGoal {
-                name: node.to_owned(),
-                obstacle: UnmetGoalReason::TimedOut,
-                message: format!("{node} is still leaving traffic, and has not been drained"),
-                next: format!("{fix}repeat the command, or run skein node activate {node}"),
-            }]));
+            let message = format!("{node} is still leaving traffic, and has not been drained");
+            let next = format!("{fix}repeat the command, or run skein node activate {node}");
+            return Err(Failure::NotConverged(vec![UnmetGoal::timed_out(node, message, &next)]));
         }
     }
     Ok(())

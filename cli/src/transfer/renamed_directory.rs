@@ -10,7 +10,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use skein_compose::{ProjectPath, STACK_LABEL, Stack, stack::name_of_folder};
+use skein_compose::{ProjectPath, Stack, stack::name_of_folder};
 use tonic::Code;
 
 use crate::{
@@ -32,7 +32,7 @@ pub(super) async fn find(app: &App, stack: &Stack, new: &[&ProjectPath]) -> Resu
     }
     let mut is_deployed = false;
     for name in &earlier {
-        is_deployed |= !app.api.services(&[(STACK_LABEL, name)]).await?.is_empty();
+        is_deployed |= !app.api.stack_services(name).await?.is_empty();
     }
     let volumes: Vec<_> = match app.api.volumes().await {
         Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => Vec::new(),

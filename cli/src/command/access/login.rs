@@ -13,7 +13,6 @@ use crate::{
     app::App,
     connection::ClientCredentials,
     failure::{Failure, Result},
-    masters::FailoverClient,
     target::{
         self, ConnectionTarget, PIN,
         contexts::{self, ClusterContext},
@@ -176,8 +175,7 @@ fn client(app: &App, token: &TokenText, login: &ClusterContext) -> Result<ApiCli
     let received = login.token.as_ref().and_then(|text| text.parse::<TokenText>().ok());
     let access = token.pin.map(|pin| ClientCredentials::encrypted(pin, received.as_ref()));
     let access = access.transpose().map_err(Failure::Failed)?.unwrap_or_default();
-    let timeout = app.api.masters.retry_timeout();
-    Ok(ApiClient::new(FailoverClient::new(login.masters.clone(), access, timeout, Box::new(|_| {})), false))
+    Ok(ApiClient::silent(login.masters.clone(), access, app.api.masters.retry_timeout()))
 }
 
 /// Returns the addresses of all masters, or none if the request fails.

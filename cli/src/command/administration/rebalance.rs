@@ -10,7 +10,7 @@ use skein_proto::v1::{RebalanceGoal, RebalanceResponse};
 use crate::{
     app::App,
     completion,
-    failure::{Result, UnmetGoal, UnmetGoalReason},
+    failure::{Result, UnmetGoal},
     progress::{self, WaitArgs, poll::Poller},
 };
 
@@ -105,17 +105,10 @@ async fn wait(app: &App, longest: Duration) -> Result<()> {
             app.terminal.note(&format!("{moves} moves started"));
         }
         if !poller.again().await {
-            return Err(progress::not_converged(app, vec![unfinished(moves)]));
+            let message = format!("rebalancing is still in progress; {moves} moves started");
+            let unmet = UnmetGoal::timed_out("rebalance", message, "skein events");
+            return Err(progress::not_converged(app, vec![unmet]));
         }
-    }
-}
-
-fn unfinished(moves: u32) -> UnmetGoal {
-    UnmetGoal {
-        name: "rebalance".to_owned(),
-        obstacle: UnmetGoalReason::TimedOut,
-        message: format!("rebalancing is still in progress; {moves} moves started"),
-        next: "skein events".to_owned(),
     }
 }
 

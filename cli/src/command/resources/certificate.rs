@@ -11,7 +11,7 @@ use skein_proto::v1::{Certificate, CertificateState};
 
 use crate::{
     app::App,
-    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal},
     progress::{WaitArgs, poll::Poller},
     watch::live::{self, RefreshTrigger},
 };
@@ -75,12 +75,9 @@ pub async fn run(app: &App, command: CertificateCommand) -> Result<()> {
                     Some(Ok(message)) => app.print_done(&one, &message)?,
                     Some(Err(message)) => return Err(Failure::Failed(message)),
                     None => {
-                        return Err(Failure::NotConverged(vec![UnmetGoal {
-                            name: one.host,
-                            obstacle: UnmetGoalReason::TimedOut,
-                            message: "the new certificate is not ready yet".to_owned(),
-                            next: "skein certificate ls".to_owned(),
-                        }]));
+                        let message = "the new certificate is not ready yet".to_owned();
+                        let unmet = UnmetGoal::timed_out(&one.host, message, "skein certificate ls");
+                        return Err(Failure::NotConverged(vec![unmet]));
                     }
                 }
             }

@@ -28,7 +28,6 @@ use crate::{
         setup::{MachineArgs, MachineSetup},
         unit::Installation,
     },
-    masters::FailoverClient,
     target,
     terminal::Terminal,
 };
@@ -73,7 +72,7 @@ pub async fn run(terminal: &Terminal, timeout: Duration, args: &JoinArgs) -> Res
         ));
     }
     let access = ClientCredentials::encrypted(pin, None).map_err(Failure::Failed)?;
-    let api = ApiClient::new(FailoverClient::new(masters.clone(), access, timeout, Box::new(|_| {})), false);
+    let api = ApiClient::silent(masters.clone(), access, timeout);
     let (name, has_joined) = (args.name(&host)?, host.has_master() || host.has_node());
     let offer = match api.check_join(token.to_string(), name.clone()).await {
         Ok(offer) => Some(offer),

@@ -26,7 +26,6 @@ use crate::{
     connection::ClientCredentials,
     failure::{Failure, Result},
     host::{checks, ranges::RangeArgs, unit::Installation},
-    masters::FailoverClient,
     progress::poll::Poller,
     target::contexts::{self, ClusterContext},
     terminal::Terminal,
@@ -276,7 +275,7 @@ pub async fn up(terminal: &Terminal, environment: &BTreeMap<String, String>, arg
     if role == MachineRole::Master && master.running().is_none() {
         master.start(&master_arguments(address, &folder, &socket))?;
     }
-    let api = local_api(&local);
+    let api = ApiClient::silent(vec![local.clone()], ClientCredentials::default(), READY_WITHIN);
     if role == MachineRole::Master && checks::is_root() && !folder.join(MEMBERSHIP).exists() {
         Box::pin(settle_ranges(&api, &master, terminal)).await?;
     }
@@ -305,14 +304,6 @@ pub async fn up(terminal: &Terminal, environment: &BTreeMap<String, String>, arg
          stops the cluster",
     );
     Ok(())
-}
-
-fn local_api(address: &str) -> ApiClient {
-    let masters = vec![address.to_owned()];
-    ApiClient::new(
-        FailoverClient::new(masters, ClientCredentials::default(), READY_WITHIN, Box::new(|_| {})),
-        false,
-    )
 }
 
 /// Gives a new cluster address ranges that this machine does not use, before its agent routes them.

@@ -8,7 +8,6 @@ mod removal;
 use std::path::PathBuf;
 
 use clap_complete::ArgValueCompleter;
-use skein_compose::STACK_LABEL;
 use skein_output::{
     self as output, OutputFormat,
     service::{StackSummary, is_run},
@@ -160,7 +159,7 @@ pub async fn run(app: &App, command: StackCommand) -> Result<()> {
         }
         StackCommand::Ls { watch } => {
             live::list(app, watch, RefreshTrigger::Services, || async {
-                Ok(StackSummary::of(&app.api.services(&[(STACK_LABEL, "")]).await?))
+                Ok(StackSummary::of(&app.api.stack_services("").await?))
             })
             .await
         }
@@ -175,7 +174,7 @@ pub async fn run(app: &App, command: StackCommand) -> Result<()> {
 }
 
 async fn services(app: &App, stack: &str) -> Result<Vec<Service>> {
-    let mut found = app.api.services(&[(STACK_LABEL, stack)]).await?;
+    let mut found = app.api.stack_services(stack).await?;
     // Runs belong to the job whose schedule created them, and are removed with it.
     found.retain(|service| !is_run(service));
     if found.is_empty() {

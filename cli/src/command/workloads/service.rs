@@ -204,7 +204,7 @@ pub async fn run(app: &App, command: ServiceCommand) -> Result<()> {
             let removed = each(app, &services, |service| async move {
                 let deleted = app.api.delete_service(&service).await?;
                 app.print_done(&deleted, &format!("{} being removed", name(&deleted)))?;
-                Ok(WaitGoal::Removed { id: deleted.id.clone(), name: name(&deleted).to_owned() })
+                Ok(WaitGoal::removed(&deleted))
             })
             .await?;
             progress::wait(app, removed, &wait).await

@@ -10,7 +10,7 @@ use std::{
     process::Command,
 };
 
-use skein_compose::{ProjectPath, STACK_LABEL, Stack};
+use skein_compose::{ProjectPath, Stack};
 use skein_output::{
     service::{is_run, name},
     text::{self, printable},
@@ -167,7 +167,7 @@ impl SettledHome {
             progress::wait(app, stopped.iter().map(WaitGoal::running).collect(), &WaitArgs::default())
                 .await?;
         }
-        let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        let known = app.api.stack_services(&stack.name).await?;
         check_no_run(&known)?;
         for (path, _) in imported {
             let aside = self.fill(stack, path).map_err(|error| {

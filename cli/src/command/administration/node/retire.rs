@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use crate::{
     app::App,
     completion,
-    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal},
     progress::{
         moves::{self, POLL_INTERVAL, StepReporter},
         not_converged,
@@ -199,7 +199,5 @@ fn failure_of(app: &App, node: &str, step: &OperationStep) -> Failure {
         }
         _ => return moves::failure_of(step),
     };
-    let goal =
-        UnmetGoal { name: node.to_owned(), obstacle: UnmetGoalReason::TimedOut, message: reason, next };
-    not_converged(app, vec![goal])
+    not_converged(app, vec![UnmetGoal::timed_out(node, reason, &next)])
 }

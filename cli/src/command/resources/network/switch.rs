@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::{
     app::App,
-    failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
+    failure::{Failure, Result, UnmetGoal},
     progress::poll::Poller,
 };
 
@@ -98,13 +98,8 @@ async fn wait(app: &App, args: &SwitchArgs, pending: impl AsyncFn() -> Result<Op
             shown.clone_from(&message);
         }
         if !poller.again().await {
-            let (name, next) = ("network".to_owned(), format!("skein network switch {}", args.mode));
-            return Err(Failure::NotConverged(vec![UnmetGoal {
-                name,
-                obstacle: UnmetGoalReason::TimedOut,
-                message,
-                next,
-            }]));
+            let next = format!("skein network switch {}", args.mode);
+            return Err(Failure::NotConverged(vec![UnmetGoal::timed_out("network", message, &next)]));
         }
     }
     Ok(())

@@ -3,7 +3,6 @@
 use std::time::SystemTime;
 
 use clap::builder::NonEmptyStringValueParser;
-use skein_common::service::STACK_LABEL;
 use skein_output::{operation::unsuccessful, text};
 use skein_proto::v1::{BackUpStackRequest, Operation, OperationState, RestoreStackRequest};
 use tonic::Code;
@@ -42,7 +41,7 @@ pub(super) async fn is_meant(app: &App, name: &str, failure: &Failure) -> bool {
     matches!(failure, Failure::Refused(refusal) if refusal.code == Code::NotFound)
         && app.api.instance(name).await.is_err()
         && app.api.service(name).await.is_err()
-        && app.api.services(&[(STACK_LABEL, name)]).await.is_ok_and(|found| !found.is_empty())
+        && app.api.stack_services(name).await.is_ok_and(|found| !found.is_empty())
 }
 
 /// # Errors

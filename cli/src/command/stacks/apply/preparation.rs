@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skein_common::placement::constraint::ROLE_LABEL;
 use skein_compose::{
-    STACK_LABEL, Stack,
+    Stack,
     stack::{
         free_ports,
         preparation::{self, DeploymentFacts, PreparationSite},
@@ -70,7 +70,7 @@ where
 
     async fn adapt(&mut self, stack: &mut Stack) -> Result<()> {
         let (app, required) = (self.app, stack.required_facts());
-        self.prepared.known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        self.prepared.known = app.api.stack_services(&stack.name).await?;
         let nodes = if required.node_roles { app.api.nodes().await? } else { Vec::new() };
         let facts = DeploymentFacts {
             deployed: images::deployed_specs(&self.prepared.known),

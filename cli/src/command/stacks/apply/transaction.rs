@@ -2,7 +2,7 @@
 //!
 //! Invariant: configs and secrets that do not fit are sent ahead only after the masters have validated the deployment.
 
-use skein_compose::{STACK_LABEL, Stack, StackFile};
+use skein_compose::{Stack, StackFile};
 use skein_output::{service::name, text::printable};
 use skein_proto::v1;
 use tonic::Status;
@@ -48,7 +48,7 @@ pub async fn etag_of(
     let trial = v1::DeployStackRequest { validate_only: true, ..options };
     let etag = Box::pin(send(app, stack, trial)).await?.plan_etag;
     // The etag covers the changes from now on, and this comparison the earlier ones.
-    let current = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    let current = app.api.stack_services(&stack.name).await?;
     let mut names = stack.services.iter().map(|one| &one.spec.name);
     let Some(name) = names.find(|name| version(known, name) != version(&current, name)) else {
         return Ok(etag);

@@ -6,7 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use skein_compose::STACK_LABEL;
 use skein_output::{instance, service::name};
 use skein_proto::v1::{self, Instance, exec_start::ConnectTo};
 use tokio::{io::empty, time::sleep};
@@ -163,7 +162,7 @@ pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<()> {
     let ExecArgs { replica, command, detach, mut process, terminal } = args;
     let mut target = replica.target(project);
     if app.conventions.keeps_runs && replica.index.is_none() {
-        let all = app.api.services(&[(STACK_LABEL, &project.stack)]).await?;
+        let all = app.api.stack_services(&project.stack).await?;
         let is_running = |one: &v1::Service| one.status.as_ref().is_some_and(|status| status.running > 0);
         let idle = deploy::find(&all, &target).filter(|one| !is_running(one));
         let mut commands = all.iter().filter(|one| orphans::is_command(one, &all) && is_running(one));

@@ -2,7 +2,6 @@
 //!
 //! Invariant: the service is deployed as stopped, and no other service changes.
 
-use skein_compose::STACK_LABEL;
 use skein_proto::v1::Service;
 
 use super::{
@@ -52,7 +51,7 @@ pub async fn create(app: &App, project: &Project, key: &str) -> Result<()> {
     Box::pin(deploy::prepare(app, &mut stack, &args, false)).await?;
     let spec = stack.services.first().ok_or_else(|| not_running(key, None))?.spec.clone();
     // A build can take minutes, in which another user may have started the service.
-    let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    let known = app.api.stack_services(&stack.name).await?;
     if !lacks_replicas(find(&known, &spec.name)) {
         return Ok(());
     }

@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 use skein_common::image::with_tag;
-use skein_compose::STACK_LABEL;
 use skein_output::service::{StackSummary, is_run, stack};
 
 use super::{deploy, format, ps};
@@ -70,7 +69,7 @@ pub struct PortArgs {
 }
 
 pub async fn ls(app: &App, args: &ProjectListArgs) -> Result<()> {
-    let services = app.api.services(&[(STACK_LABEL, "")]).await?;
+    let services = app.api.stack_services("").await?;
     let mut stacks = StackSummary::of(&services);
     stacks.retain(|one| args.filter.as_ref().is_none_or(|text| one.name.contains(text)));
     let running = |summary: &StackSummary| {

@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use skein_compose::STACK_LABEL;
 use skein_output::{instance, service::name};
 use skein_proto::v1::{JobPhase, Phase, RunOneOffRequest, Service};
 use tokio::time::timeout;
@@ -41,7 +40,7 @@ pub async fn check_has_run(app: &App, project: &Project, job: &Service) -> Resul
     let has_completed = |run: &Service| {
         run.owner_id == job.id && run.job.as_ref().is_some_and(|own| own.phase() == JobPhase::Completed)
     };
-    if app.api.services(&[(STACK_LABEL, &project.stack)]).await?.iter().any(has_completed) {
+    if app.api.stack_services(&project.stack).await?.iter().any(has_completed) {
         return Ok(());
     }
     Err(failed!(

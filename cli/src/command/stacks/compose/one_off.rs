@@ -13,7 +13,7 @@ use skein_common::service::{
     BalancePolicy, CONTAINER_NAME_LABEL, DependencyCondition, JobPolicy, OneOff, ServiceMode, ServiceSpec,
     USE_ALIASES_LABEL,
 };
-use skein_compose::{STACK_LABEL, Stack, StackService, project::parse_variables};
+use skein_compose::{Stack, StackService, project::parse_variables};
 use skein_output::service::{name, state};
 use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service};
 
@@ -284,7 +284,7 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
     let deployed = project.deployed(app, &[]).await?;
     reject_paused_dependencies(app, &project, &stack, &deployed, &args.words[0]).await?;
     if app.conventions.keeps_runs {
-        let known = app.api.services(&[(STACK_LABEL, &project.stack)]).await?;
+        let known = app.api.stack_services(&project.stack).await?;
         orphans::settle(app, &project, &stack, &known, args.remove_orphans, false).await?;
     }
     let is_in_place = args.overrides.has_mounts()
@@ -326,7 +326,7 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
     let mut attempts = 1;
     let (part, options, started) = loop {
         // A build can take minutes, in which somebody else may have started these services.
-        let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        let known = app.api.stack_services(&stack.name).await?;
         let mut part = stack.clone();
         part.select(&args.needed(&stack, &known), false);
         send_files(app, &mut part, &spec, &known).await?;

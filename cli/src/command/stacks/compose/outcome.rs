@@ -5,7 +5,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use skein_common::service::{DependencyCondition, ServiceSpec, service_key};
-use skein_compose::{STACK_LABEL, Stack};
+use skein_compose::Stack;
 use skein_output::{
     instance::{self, is_wanted, message},
     service::{name, state},
@@ -34,9 +34,8 @@ pub async fn wait(app: &App, stack: &Stack, started: &Deployment, options: &Depl
         if !(options.wait.until_ready && app.conventions.succeeds_at_start) {
             return apply::wait(app, stack, started, options).await;
         }
-        let mut own = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
-        let removed = |one: &Service| WaitGoal::Removed { id: one.id.clone(), name: name(one).to_owned() };
-        let orphans = own.iter().filter(|one| one.deleting).map(removed).collect();
+        let mut own = app.api.stack_services(&stack.name).await?;
+        let orphans = own.iter().filter(|one| one.deleting).map(WaitGoal::removed).collect();
         own.retain(|one| stack.services.iter().any(|listed| listed.spec.name == name(one)));
         // As for the masters, a service that has lost its node must not block the deployment of others.
         for one in own.extract_if(.., |one| is_stranded(started, one)) {
@@ -70,7 +69,7 @@ fn is_stranded(started: &Deployment, one: &Service) -> bool {
 /// Fails if a service that [`wait`] has skipped is still down, such as a database whose node is lost.
 pub async fn check_stranded(app: &App, stack: &Stack, started: Option<&Deployment>) -> Result<()> {
     let Some(started) = started else { return Ok(()) };
-    let deployed = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    let deployed = app.api.stack_services(&stack.name).await?;
     let own = stack.services.iter().filter_map(|one| find(&deployed, &one.spec.name));
     let down = own.filter(|one| is_stranded(started, one)).filter_map(|one| {
         let status = one.status.as_ref().filter(|status| status.pending > 0 || status.ready == 0)?;
@@ -122,7 +121,7 @@ async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Res
     };
     loop {
         sleep(POLL).await;
-        let deployed = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        let deployed = app.api.stack_services(&stack.name).await?;
         for (spec, service) in watched.iter().filter_map(|spec| Some((spec, find(&deployed, &spec.name)?))) {
             let is_needed = needed.contains(&&*spec.name);
             let instances = app.api.instances(&service.id, "").await?;
@@ -169,7 +168,7 @@ fn problem(spec: &ServiceSpec, one: &Instance, is_needed: bool, with_starts: boo
 /// so the timeout is no failure.
 pub async fn wait_for_removals(app: &App, stack: &Stack, wait: &WaitArgs) -> Result<()> {
     let (poller, mut is_reported) = (Poller::start(POLL / 3, wait.wait_timeout), false);
-    let deployed = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    let deployed = app.api.stack_services(&stack.name).await?;
     for service in stack.services.iter().filter_map(|one| find(&deployed, &one.spec.name)) {
         while let Some(left) = surplus(service, &app.api.instances(&service.id, "").await?) {
             if !std::mem::replace(&mut is_reported, true) {

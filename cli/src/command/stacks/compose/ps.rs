@@ -9,7 +9,7 @@ use skein_common::{
     instance::InstanceCause,
     service::{PortPublishing, PortSpec, ServiceSpec},
 };
-use skein_compose::{STACK_LABEL, stack::image_pins::pinned_name};
+use skein_compose::stack::image_pins::pinned_name;
 use skein_output::{
     OutputFormat,
     instance::{self, has_terminated, is_wanted, phase},
@@ -62,8 +62,7 @@ fn parse_filter(text: &str) -> Result<String, String> {
 
 pub async fn run(app: &App, project: &Project, args: &PsArgs) -> Result<()> {
     let states: Vec<_> = args.status.iter().chain(&args.filter).map(String::as_str).collect();
-    let others =
-        if args.all { app.api.services(&[(STACK_LABEL, &project.stack)]).await? } else { Vec::new() };
+    let others = if args.all { app.api.stack_services(&project.stack).await? } else { Vec::new() };
     let (mut instances, mut rows, mut keys) = (Vec::new(), Vec::new(), Vec::new());
     let services = project.existing(app, &args.names).await?;
     for owner in &services {

@@ -11,7 +11,7 @@ use skein_common::{
     service::{ContainerSpec, PULLED_LABEL, PullPolicy},
 };
 use skein_compose::{
-    STACK_LABEL, Stack, StackService,
+    Stack, StackService,
     stack::image_pins::{self, CONCURRENT_QUERIES, ResolveWhen},
 };
 use skein_output::text::printable;
@@ -84,7 +84,7 @@ async fn resolve(
 }
 
 pub async fn pull(app: &App, stack: &Stack, args: &PullArgs) -> Result<()> {
-    let deployed = images::deployed_specs(&app.api.services(&[(STACK_LABEL, &stack.name)]).await?);
+    let deployed = images::deployed_specs(&app.api.stack_services(&stack.name).await?);
     let is_buildable = |image: &str| {
         stack.services.iter().any(|one| one.build.is_some() && one.spec.container.image == image)
     };

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use skein_output::{OutputFormat, service::name, text::printable};
-use skein_proto::v1::{RemoveStackRequest, Service};
+use skein_proto::v1::RemoveStackRequest;
 use tokio::time::Instant;
 
 use crate::{
     app::App,
-    failure::{Result, UnmetGoal, UnmetGoalReason},
+    failure::{Result, UnmetGoal},
     progress::{self, WaitArgs, WaitGoal},
 };
 
@@ -18,17 +18,11 @@ const LONGEST_CALL: Duration = Duration::from_millis(200);
 pub async fn remove_stack(app: &App, request: RemoveStackRequest, wait: &WaitArgs) -> Result<()> {
     let deadline = Instant::now() + wait.wait_timeout;
     let removed = app.api.remove_stack(request.clone()).await?;
-    follow(app, &removed, wait).await?;
-    if wait.detach { Ok(()) } else { report_cleanup(app, &request.stack, deadline).await }
-}
-
-async fn follow(app: &App, removed: &[Service], wait: &WaitArgs) -> Result<()> {
-    for service in removed {
+    for service in &removed {
         app.print_done(service, &format!("{} being removed", name(service)))?;
     }
-    let goal =
-        |service: &Service| WaitGoal::Removed { id: service.id.clone(), name: name(service).to_owned() };
-    progress::wait(app, removed.iter().map(goal).collect(), wait).await
+    progress::wait(app, removed.iter().map(WaitGoal::removed).collect(), wait).await?;
+    if wait.detach { Ok(()) } else { report_cleanup(app, &request.stack, deadline).await }
 }
 
 async fn report_cleanup(app: &App, stack: &str, deadline: Instant) -> Result<()> {
@@ -39,19 +33,18 @@ async fn report_cleanup(app: &App, stack: &str, deadline: Instant) -> Result<()>
             Some(removal) if removal.finished => break removal,
             Some(_) if Instant::now() < deadline => {}
             Some(_) => {
-                let unmet = UnmetGoal {
-                    name: stack.to_owned(),
-                    obstacle: UnmetGoalReason::TimedOut,
-                    message: format!("the masters are still removing stack {stack}"),
-                    next: "skein node ls".to_owned(),
-                };
+                let message = format!("the masters are still removing stack {stack}");
+                let unmet = UnmetGoal::timed_out(stack, message, "skein node ls");
                 return Err(progress::not_converged(app, vec![unmet]));
             }
         }
     };
     removal.removed.iter().try_for_each(|line| report(app, line))?;
     removal.kept.iter().for_each(|line| app.terminal.note(&printable(line)));
-    check_volumes(&removal.failures)
+    if removal.failures.is_empty() {
+        return Ok(());
+    }
+    Err(failed!("volumes may remain: {}\nnext: skein volume ls", printable(&removal.failures.join("; "))))
 }
 
 /// A sentence must not end up in JSON or YAML.
@@ -61,11 +54,4 @@ fn report(app: &App, line: &str) -> Result<()> {
     }
     app.terminal.note(&printable(line));
     Ok(())
-}
-
-fn check_volumes(failures: &[String]) -> Result<()> {
-    if failures.is_empty() {
-        return Ok(());
-    }
-    Err(failed!("volumes may remain: {}\nnext: skein volume ls", printable(&failures.join("; "))))
 }

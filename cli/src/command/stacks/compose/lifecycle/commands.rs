@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use skein_compose::STACK_LABEL;
 use skein_output::service::name;
 use skein_proto::v1::Service;
 
@@ -29,7 +28,7 @@ pub async fn spare(
 ) -> Result<bool> {
     let owner = |run: &Service| services.iter().find(|owner| owner.id == run.owner_id);
     let active_runs = async || {
-        let mut runs = app.api.services(&[(STACK_LABEL, &project.stack)]).await?;
+        let mut runs = app.api.stack_services(&project.stack).await?;
         runs.retain(|run| owner(run).is_some() && !run.deleting && is_active(run));
         Ok::<_, Failure>(runs)
     };
