@@ -4,11 +4,11 @@ mod cluster_key;
 mod diagnosis;
 mod entry_point;
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use skein_common::{ServiceId, Timestamp, Violations, cluster::RebalanceGoal};
+use skein_common::{Violations, cluster::RebalanceGoal};
 use skein_master_consensus::store::MemberNode;
-use skein_master_planner::orchestrator::dry_run::{self, PredictedMove};
+use skein_master_planner::orchestrator::dry_run;
 use skein_master_state::{ClusterState, CommandKind};
 use skein_proto::{
     convert::duration_to_wire,
@@ -171,16 +171,21 @@ impl ClusterService for Api {
     }
 
     async fn rebalance(&self, request: Call<RebalanceRequest>) -> RpcResult<RebalanceResponse> {
-        let (wanted, write) = decode::rebalance(request.into_inner()).map_err(CallError::from)?;
-        let decode::DecodedRebalance { service, goal } = wanted;
+        let (wire, mut checks) = (request.into_inner(), RequestValidator::default());
+        let goal =
+            checks.required("goal", v1::RebalanceGoal::try_from(wire.goal).ok().map(RebalanceGoal::from));
+        let service = (!wire.service.is_empty()).then_some(wire.service);
+        let write = checks.write(wire.request_id, wire.dry_run, &("rebalance", &service, goal));
+        let write = write.map_err(CallError::from)?;
+        let Some(goal) = goal else { return Ok(Response::new(RebalanceResponse::default())) };
         let service = match service {
-            Some(reference) => {
-                Some(read::find(&self.store, |state| read::service(state, &reference)).await?.id)
-            }
+            Some(name) => Some(read::find(&self.store, |state| read::service(state, &name)).await?.id),
             None => None,
         };
-        let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
-        let moves = predict_moves(Arc::clone(&state), goal, service, self.store.now()).await?;
+        let state = self.linearizable_state().await?;
+        let (before, now) = (state.clone(), self.store.now());
+        let moves = blocking::run(move || dry_run::moves(&before, goal, service, now)).await;
+        let moves = moves.map_err(CallError::from)?;
         let moves = moves.iter().map(|one| view::rebalance_move(&state, one)).collect();
         // A dry run uses only a copy of the state, and starts nothing.
         let now = if write.validate_only {
@@ -201,15 +206,6 @@ impl ClusterService for Api {
         write.run(&self.store, CommandKind::StopRebalance).await?;
         Ok(Response::new(StopRebalanceResponse { stopped }))
     }
-}
-
-async fn predict_moves(
-    state: Arc<ClusterState>,
-    goal: RebalanceGoal,
-    service: Option<ServiceId>,
-    now: Timestamp,
-) -> Result<Vec<PredictedMove>, CallError> {
-    Ok(blocking::run(move || dry_run::moves(&state, goal, service, now)).await?)
 }
 
 impl Api {
@@ -259,11 +255,7 @@ fn check_master(request: &AddMasterRequest) -> Result<(), Violations> {
 }
 
 fn check_name(name: &str) -> Result<(), Violations> {
-    let mut found = Violations::default();
-    if name.is_empty() {
-        found.add("name", "a master name is required");
-    }
-    found.into_result(())
+    if name.is_empty() { Err(Violations::of("name", "a master name is required")) } else { Ok(()) }
 }
 
 /// Completes a configuration that replaces the current one.

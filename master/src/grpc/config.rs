@@ -86,13 +86,8 @@ impl ConfigService for Api {
         let reference = checks.reference("config", request.config);
         let write = checks.write(request.request_id, request.validate_only, &("delete_config", &reference));
         let write = write.map_err(CallError::from)?;
-        match read::find(&self.store, |state| find(state, &reference)).await {
-            Ok(config) => {
-                write.run(&self.store, CommandKind::DeleteConfig { id: config.id }).await?;
-            }
-            // This is a retry, and the config has already been deleted.
-            Err(_) if write.original_outcome(&self.store.snapshot()).is_some() => {}
-            Err(error) => return Err(error.into()),
+        if let Some(config) = write.undeleted(&self.store, |state| find(state, &reference)).await? {
+            write.run(&self.store, CommandKind::DeleteConfig { id: config.id }).await?;
         }
         Ok(Response::new(DeleteConfigResponse {}))
     }

@@ -13,9 +13,10 @@ use skein_master_consensus::store::ChangeBatch;
 use skein_master_planner::volume_tasks::moves::requests::{check_no_arrival, services_to_move};
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection,
-    command::Precondition,
+    command::{Precondition, validation::node_update},
     state::{NodeOccupancy, StateChange},
 };
+use skein_proto::convert::duration_from_wire;
 use skein_proto::v1::{
     self, CancelRebootsRequest, CancelRebootsResponse, DeleteNodeRequest, DeleteNodeResponse, GetNodeRequest,
     GetNodeResponse, LeaveTrafficRequest, LeaveTrafficResponse, ListNodeConditionsRequest,
@@ -27,7 +28,7 @@ use tonic::Response;
 
 use super::{
     Api, Call, RpcResult,
-    request::{decode, forward_to_leader::on_leader, read},
+    request::{decode, forward_to_leader::on_leader, read, write::RequestValidator},
     response::{
         page::PageRequest,
         view,
@@ -68,8 +69,24 @@ impl NodeService for Api {
     }
 
     async fn update_node(&self, request: Call<UpdateNodeRequest>) -> RpcResult<UpdateNodeResponse> {
-        let (update, write) = decode::update_node(request.into_inner()).map_err(CallError::from)?;
-        let decode::NodeUpdate { reference, availability, labels, drain_within, expected } = update;
+        let wire = request.into_inner();
+        let mut checks = RequestValidator::default();
+        let reference = checks.reference("node", wire.node);
+        let availability: Option<Availability> = match v1::Availability::try_from(wire.availability) {
+            Ok(known) => known.into(),
+            Err(unknown) => {
+                checks.add("availability", unknown.to_string());
+                None
+            }
+        };
+        let labels = wire.labels.map(|labels| labels.labels.into_iter().collect::<BTreeMap<_, _>>());
+        let drain_within = wire.drain_within.map(|within| duration_from_wire("drain_within", within));
+        let drain_within = drain_within
+            .and_then(|read| read.map_err(|error| checks.add("drain_within", error.to_string())).ok());
+        checks.extend(node_update(availability, labels.as_ref(), drain_within));
+        let expected = checks.etag(&wire.etag);
+        let body = ("update_node", &reference, availability, &labels, drain_within, expected);
+        let write = checks.write(wire.request_id, wire.validate_only, &body).map_err(CallError::from)?;
         let look = |state: &ClusterState| read::node(state, &reference).map(|node| node.id);
         let written = |outcome| if let CommandOutcome::Node(id) = outcome { Some(id) } else { None };
         let id = write.target(&self.store, look, written).await?;
@@ -100,20 +117,18 @@ impl NodeService for Api {
 
     async fn delete_node(&self, request: Call<DeleteNodeRequest>) -> RpcResult<DeleteNodeResponse> {
         let leader = on_leader!(self, NodeServiceClient::delete_node(&request));
-        let (reference, force, expected, write) =
-            decode::delete_node(request.into_inner()).map_err(CallError::from)?;
-        match read::find(&self.store, |state| read::node(state, &reference)).await {
-            Ok(node) => {
-                let before = self.store.snapshot();
-                if !force {
-                    check_no_data(&before, &node)?;
-                }
-                write.run(&self.store, before.node_removal(node.id, expected, force)).await?;
-                leader.volumes.note_removal(&before, &node).await;
+        let DeleteNodeRequest { node, force, etag, request_id, validate_only } = request.into_inner();
+        let mut checks = RequestValidator::default();
+        let (reference, expected) = (checks.reference("node", node), checks.etag(&etag));
+        let body = ("delete_node", &reference, force, expected);
+        let write = checks.write(request_id, validate_only, &body).map_err(CallError::from)?;
+        if let Some(node) = write.undeleted(&self.store, |state| read::node(state, &reference)).await? {
+            let before = self.store.snapshot();
+            if !force {
+                check_no_data(&before, &node)?;
             }
-            // This is a retry, and the node has already been removed.
-            Err(_) if write.original_outcome(&self.store.snapshot()).is_some() => {}
-            Err(error) => return Err(error.into()),
+            write.run(&self.store, before.node_removal(node.id, expected, force)).await?;
+            leader.volumes.note_removal(&before, &node).await;
         }
         Ok(Response::new(DeleteNodeResponse {}))
     }

@@ -68,14 +68,9 @@ impl PoolService for Api {
         let expected = checks.etag(&wire.etag);
         let body = ("delete_pool", &reference, wire.force, expected);
         let write = checks.write(wire.request_id, wire.validate_only, &body).map_err(CallError::from)?;
-        match read::find(&self.store, |state| find(state, &reference)).await {
-            Ok(pool) => {
-                let kind = CommandKind::DeletePool { id: pool.id, expected, force: wire.force };
-                write.run(&self.store, kind).await?;
-            }
-            // This is a retry, and the pool has already been deleted.
-            Err(_) if write.original_outcome(&self.store.snapshot()).is_some() => {}
-            Err(error) => return Err(error.into()),
+        if let Some(pool) = write.undeleted(&self.store, |state| find(state, &reference)).await? {
+            let kind = CommandKind::DeletePool { id: pool.id, expected, force: wire.force };
+            write.run(&self.store, kind).await?;
         }
         Ok(Response::new(v1::DeletePoolResponse {}))
     }

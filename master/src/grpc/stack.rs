@@ -19,7 +19,10 @@ use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection,
     authorization::authorize_read,
     command::ObjectKind,
-    workloads::deployments::{DeployStack, Deployment},
+    workloads::{
+        deployments::{DeployStack, Deployment},
+        lifecycle::{RemoveOptions, StackAction},
+    },
 };
 use skein_proto::v1::{
     self, CreateContainersRequest, CreateContainersResponse, DeployStackRequest, DeployStackResponse,
@@ -95,7 +98,10 @@ impl StackService for Api {
     }
 
     async fn stop_stack(&self, request: Call<StopStackRequest>) -> RpcResult<StopStackResponse> {
-        let services = self.control_stack(request.into_inner().into()).await?;
+        let StopStackRequest { stack, services, timeout, request_id, validate_only } = request.into_inner();
+        let action = StackAction::Stop;
+        let services =
+            self.control_stack(action, stack, services, timeout, request_id, validate_only).await?;
         Ok(Response::new(StopStackResponse { services }))
     }
 
@@ -103,22 +109,46 @@ impl StackService for Api {
         &self,
         request: Call<CreateContainersRequest>,
     ) -> RpcResult<CreateContainersResponse> {
-        let services = self.control_stack(request.into_inner().into()).await?;
+        let CreateContainersRequest { stack, services, request_id, validate_only } = request.into_inner();
+        let action = StackAction::Create(Vec::new());
+        let services = self.control_stack(action, stack, services, None, request_id, validate_only).await?;
         Ok(Response::new(CreateContainersResponse { services }))
     }
 
     async fn start_stack(&self, request: Call<StartStackRequest>) -> RpcResult<StartStackResponse> {
-        let services = self.control_stack(request.into_inner().into()).await?;
+        let StartStackRequest { stack, services, options, request_id, validate_only } = request.into_inner();
+        let action = StackAction::Start(lifecycle::start_options(options));
+        let services = self.control_stack(action, stack, services, None, request_id, validate_only).await?;
         Ok(Response::new(StartStackResponse { services }))
     }
 
     async fn restart_stack(&self, request: Call<RestartStackRequest>) -> RpcResult<RestartStackResponse> {
-        let services = self.control_stack(request.into_inner().into()).await?;
+        let RestartStackRequest { stack, services, options, timeout, request_id, validate_only } =
+            request.into_inner();
+        let action = StackAction::Restart(lifecycle::start_options(options));
+        let services =
+            self.control_stack(action, stack, services, timeout, request_id, validate_only).await?;
         Ok(Response::new(RestartStackResponse { services }))
     }
 
     async fn remove_stack(&self, request: Call<RemoveStackRequest>) -> RpcResult<RemoveStackResponse> {
-        let services = self.control_stack(request.into_inner().into()).await?;
+        let RemoveStackRequest {
+            stack,
+            services,
+            timeout,
+            only_stopped,
+            volumes,
+            images,
+            request_id,
+            validate_only,
+        } = request.into_inner();
+        let action = StackAction::Remove(RemoveOptions {
+            only_stopped,
+            volumes: volumes.into_iter().collect(),
+            images: images.into_iter().collect(),
+        });
+        let services =
+            self.control_stack(action, stack, services, timeout, request_id, validate_only).await?;
         Ok(Response::new(RemoveStackResponse { services }))
     }
 

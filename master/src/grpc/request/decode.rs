@@ -2,20 +2,14 @@
 //!
 //! Invariant: returned values are completely validated; nothing here reads the state.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use skein_common::{
     InstanceId, Revision, Violations,
-    cluster::{ClusterConfig, RebalanceGoal},
-    node::Availability,
+    cluster::ClusterConfig,
     service::{Generation, OneOff, ServiceSpec, rollout::RolloutControl},
 };
-use skein_master_state::command::validation::node_update;
-use skein_proto::{convert::duration_from_wire, v1};
+use skein_proto::v1;
 
 use super::{
     field_mask::MaskedFields,
@@ -125,8 +119,18 @@ pub fn run_job(wire: v1::RunJobRequest) -> DecodeResult<(String, Option<Revision
     let mut checks = RequestValidator::default();
     let reference = checks.reference("service", wire.service);
     let expected = checks.etag(&wire.etag);
-    let body = ("run_job", &reference, expected);
-    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    let write = checks.write(wire.request_id, wire.validate_only, &("run_job", &reference, expected))?;
+    Ok((reference, expected, write))
+}
+
+pub fn delete_service(
+    wire: v1::DeleteServiceRequest,
+) -> DecodeResult<(String, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("service", wire.service);
+    let expected = checks.etag(&wire.etag);
+    let write =
+        checks.write(wire.request_id, wire.validate_only, &("delete_service", &reference, expected))?;
     Ok((reference, expected, write))
 }
 
@@ -165,16 +169,13 @@ pub fn run_one_off(wire: v1::RunOneOffRequest) -> DecodeResult<(String, Arc<OneO
 /// Returns the references to the service and to the instance.
 pub fn restart_instance(wire: v1::RestartInstanceRequest) -> DecodeResult<(String, String, WriteOptions)> {
     let mut checks = RequestValidator::default();
+    let (request_id, validate_only) = (wire.request_id, wire.validate_only);
     let service = checks.reference("service", wire.service);
     let instance = checks.reference("instance", wire.instance);
     // The fingerprint is stored, so a retry needs the same one on masters of every version.
     let write = match instance.parse::<InstanceId>() {
-        Ok(id) => {
-            checks.write(wire.request_id, wire.validate_only, &("restart_instance", &service, Some(id)))
-        }
-        Err(_) => {
-            checks.write(wire.request_id, wire.validate_only, &("restart_instance", &service, &instance))
-        }
+        Ok(id) => checks.write(request_id, validate_only, &("restart_instance", &service, Some(id))),
+        Err(_) => checks.write(request_id, validate_only, &("restart_instance", &service, &instance)),
     }?;
     Ok((service, instance, write))
 }
@@ -197,61 +198,6 @@ pub fn control_schedule(
     Ok((reference, present(suspend)?, expected, write))
 }
 
-pub fn delete_service(
-    wire: v1::DeleteServiceRequest,
-) -> DecodeResult<(String, Option<Revision>, WriteOptions)> {
-    let mut checks = RequestValidator::default();
-    let reference = checks.reference("service", wire.service);
-    let expected = checks.etag(&wire.etag);
-    let body = ("delete_service", &reference, expected);
-    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
-    Ok((reference, expected, write))
-}
-
-/// The decoded UpdateNode request.
-#[derive(Debug)]
-pub struct NodeUpdate {
-    pub reference: String,
-    pub availability: Option<Availability>,
-    pub labels: Option<BTreeMap<String, String>>,
-    pub drain_within: Option<Duration>,
-    pub expected: Option<Revision>,
-}
-
-pub fn update_node(wire: v1::UpdateNodeRequest) -> DecodeResult<(NodeUpdate, WriteOptions)> {
-    let mut checks = RequestValidator::default();
-    let reference = checks.reference("node", wire.node);
-    let availability = match v1::Availability::try_from(wire.availability) {
-        Ok(known) => known.into(),
-        Err(unknown) => {
-            checks.add("availability", unknown.to_string());
-            None
-        }
-    };
-    let labels = wire.labels.map(|labels| labels.labels.into_iter().collect::<BTreeMap<_, _>>());
-    let drain_within = wire.drain_within.and_then(|within| {
-        duration_from_wire("drain_within", within)
-            .map_err(|error| checks.add("drain_within", error.to_string()))
-            .ok()
-    });
-    checks.extend(node_update(availability, labels.as_ref(), drain_within));
-    let expected = checks.etag(&wire.etag);
-    let body = ("update_node", &reference, availability, &labels, drain_within, expected);
-    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
-    Ok((NodeUpdate { reference, availability, labels, drain_within, expected }, write))
-}
-
-pub fn delete_node(
-    wire: v1::DeleteNodeRequest,
-) -> DecodeResult<(String, bool, Option<Revision>, WriteOptions)> {
-    let mut checks = RequestValidator::default();
-    let reference = checks.reference("node", wire.node);
-    let expected = checks.etag(&wire.etag);
-    let body = ("delete_node", &reference, wire.force, expected);
-    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
-    Ok((reference, wire.force, expected, write))
-}
-
 type DecodedConfigUpdate = (ObjectUpdate<ClusterConfig>, Option<Revision>, WriteOptions);
 
 pub fn update_cluster_config(wire: v1::UpdateClusterConfigRequest) -> DecodeResult<DecodedConfigUpdate> {
@@ -269,29 +215,9 @@ pub fn update_cluster_config(wire: v1::UpdateClusterConfigRequest) -> DecodeResu
     Ok((ObjectUpdate::Fields(fields), expected, write))
 }
 
-/// The decoded Rebalance request.
-#[derive(Debug)]
-pub struct DecodedRebalance {
-    pub service: Option<String>,
-    pub goal: RebalanceGoal,
-}
-
-pub fn rebalance(wire: v1::RebalanceRequest) -> DecodeResult<(DecodedRebalance, WriteOptions)> {
-    let mut checks = RequestValidator::default();
-    let goal = v1::RebalanceGoal::try_from(wire.goal).ok().map(RebalanceGoal::from);
-    let goal = checks.required("goal", goal);
-    let service = (!wire.service.is_empty()).then_some(wire.service);
-    let write = checks.write(wire.request_id, wire.dry_run, &("rebalance", &service, goal))?;
-    Ok((DecodedRebalance { service, goal: present(goal)? }, write))
-}
-
 /// Checks the name or id in a read request.
 pub fn reference(field: &str, text: &str) -> DecodeResult<()> {
-    let mut found = Violations::default();
-    if text.is_empty() {
-        found.add(field, "an id or a name is required");
-    }
-    found.into_result(())
+    if text.is_empty() { Err(Violations::of(field, "an id or a name is required")) } else { Ok(()) }
 }
 
 /// Serializes label filters in sorted order, for the filter of a page token.

@@ -26,7 +26,11 @@ use skein_master_state::{
 use skein_proto::v1;
 
 use super::{admission, audit_details, etag, read, reserved};
-use crate::{current_call, grpc::response::view::parse_etag, status::CallError};
+use crate::{
+    current_call,
+    grpc::response::view::parse_etag,
+    status::{CallError, CallResult},
+};
 
 /// Maximum encoded size of a service spec.
 pub const MAX_SPEC_BYTES: usize = 2 * 1024 * 1024;
@@ -216,6 +220,15 @@ impl WriteOptions {
     ) -> Result<Id, CallError> {
         let found = read::find(store, look).await;
         found.or_else(|error| self.original_outcome(&store.snapshot()).and_then(written).ok_or(error))
+    }
+
+    /// Finds the object of a deletion. `None` = this is a retry, and the object has already been deleted.
+    pub async fn undeleted<T>(
+        &self,
+        store: &Store,
+        look: impl Fn(&ClusterState) -> Result<T, Rejection>,
+    ) -> CallResult<Option<T>> {
+        self.target(store, |state| look(state).map(Some), |_| Some(None)).await
     }
 
     /// [`WriteOptions::target`] for a write to a service.

@@ -13,7 +13,7 @@ use skein_master_planner::{
 use skein_master_state::{
     ClusterState, CommandKind, Rejection,
     command::ObjectKind,
-    workloads::lifecycle::{RemovalPhase, RemoveOptions, StackAction, StackCommand, StartOptions},
+    workloads::lifecycle::{RemovalPhase, StackAction, StackCommand, StartOptions},
 };
 use skein_proto::{convert::duration_from_wire, v1};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -32,61 +32,7 @@ const MAX_WAIT: Duration = Duration::from_hours(1);
 /// Minimum time between two checks of a stack for which a caller waits.
 pub(super) const WAIT_PAUSE: Duration = Duration::from_millis(20);
 
-/// What the writes have in common.
-pub(super) struct ControlRequest {
-    stack: String,
-    services: Vec<String>,
-    timeout: Option<prost_types::Duration>,
-    action: StackAction,
-    request_id: String,
-    validate_only: bool,
-}
-
-impl From<v1::StopStackRequest> for ControlRequest {
-    fn from(request: v1::StopStackRequest) -> Self {
-        let v1::StopStackRequest { stack, services, timeout, request_id, validate_only } = request;
-        Self { stack, services, timeout, action: StackAction::Stop, request_id, validate_only }
-    }
-}
-
-impl From<v1::CreateContainersRequest> for ControlRequest {
-    fn from(request: v1::CreateContainersRequest) -> Self {
-        let v1::CreateContainersRequest { stack, services, request_id, validate_only } = request;
-        let action = StackAction::Create(Vec::new());
-        Self { stack, services, timeout: None, action, request_id, validate_only }
-    }
-}
-
-impl From<v1::StartStackRequest> for ControlRequest {
-    fn from(request: v1::StartStackRequest) -> Self {
-        let v1::StartStackRequest { stack, services, options, request_id, validate_only } = request;
-        let action = StackAction::Start(start_options(options));
-        Self { stack, services, timeout: None, action, request_id, validate_only }
-    }
-}
-
-impl From<v1::RestartStackRequest> for ControlRequest {
-    fn from(request: v1::RestartStackRequest) -> Self {
-        let v1::RestartStackRequest { stack, services, options, timeout, request_id, validate_only } =
-            request;
-        let action = StackAction::Restart(start_options(options));
-        Self { stack, services, timeout, action, request_id, validate_only }
-    }
-}
-
-impl From<v1::RemoveStackRequest> for ControlRequest {
-    fn from(request: v1::RemoveStackRequest) -> Self {
-        let action = StackAction::Remove(RemoveOptions {
-            only_stopped: request.only_stopped,
-            volumes: request.volumes.into_iter().collect(),
-            images: request.images.into_iter().collect(),
-        });
-        let v1::RemoveStackRequest { stack, services, timeout, request_id, validate_only, .. } = request;
-        Self { stack, services, timeout, action, request_id, validate_only }
-    }
-}
-
-fn start_options(wire: Option<v1::StartOptions>) -> StartOptions {
+pub(super) fn start_options(wire: Option<v1::StartOptions>) -> StartOptions {
     let v1::StartOptions { rerun, files, restart_on_failure } = wire.unwrap_or_default();
     StartOptions {
         rerun,
@@ -115,8 +61,15 @@ pub(super) fn deadline(wait: Option<prost_types::Duration>) -> Result<Instant, C
 
 impl Api {
     /// Returns the services that the caller may want to wait for.
-    pub(super) async fn control_stack(&self, request: ControlRequest) -> Result<Vec<v1::Service>, CallError> {
-        let ControlRequest { stack, services, timeout, action, request_id, validate_only } = request;
+    pub(super) async fn control_stack(
+        &self,
+        action: StackAction,
+        stack: String,
+        services: Vec<String>,
+        timeout: Option<prost_types::Duration>,
+        request_id: String,
+        validate_only: bool,
+    ) -> Result<Vec<v1::Service>, CallError> {
         let (mut checks, mut found) = (RequestValidator::default(), Violations::default());
         let timeout = optional_duration("timeout", timeout, &mut found);
         let mut command =
