@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 pub use self::scope::{ReadScope, matches_stack};
-use crate::{NodeId, Violations};
+use crate::{NodeId, Violations, text_forms::is_name};
 
 const MAX_NAME: usize = 64;
 /// Characters of a digest that identify a token in lists and calls.
@@ -88,9 +88,7 @@ impl User {
     #[must_use]
     pub fn violations(&self) -> Violations {
         let mut found = Violations::default();
-        let begins = self.name.starts_with(|c: char| c.is_ascii_alphanumeric());
-        let valid = |c: char| c.is_ascii_alphanumeric() || "_.-@".contains(c);
-        if !begins || self.name.len() > MAX_NAME || !self.name.chars().all(valid) {
+        if self.name.len() > MAX_NAME || !is_name(&self.name, "_.-@") {
             found.add(
                 "user.name",
                 format!(

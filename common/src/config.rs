@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::{ConfigId, REDACTED, Revision, Timestamp, Violations};
+use crate::{ConfigId, REDACTED, Revision, Timestamp, Violations, text_forms::is_name};
 
 /// The limit of Swarm: a config is meant for configuration files, not for data.
 pub const MAX_CONFIG_BYTES: usize = 1000 * 1024;
@@ -177,11 +177,7 @@ impl ConfigSpec {
 }
 
 fn wrong_name(name: &str) -> Option<String> {
-    let begins = name.starts_with(|c: char| c.is_ascii_alphanumeric());
-    let valid = begins
-        && name.len() <= MAX_NAME
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
-    (!valid).then(|| {
+    (name.len() > MAX_NAME || !is_name(name, "_.-")).then(|| {
         format!(
             "{name:?} is not a valid name: use at most {MAX_NAME} letters, digits, `_`, `.` or `-`, \
             starting with a letter or digit"

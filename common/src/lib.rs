@@ -6,6 +6,9 @@
 //! See `skein-proto` for the wire types. Decisions are made in `agent/core`, and in `master/planner` and its sibling
 //! crates.
 
+#[macro_use]
+mod text_forms;
+
 pub mod access;
 pub mod alert;
 pub mod batches;

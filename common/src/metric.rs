@@ -30,17 +30,7 @@ pub enum MetricType {
     Summary,
 }
 
-impl MetricType {
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-            Self::Histogram => "histogram",
-            Self::Summary => "summary",
-        }
-    }
-}
+named!(MetricType { Counter: "counter", Gauge: "gauge", Histogram: "histogram", Summary: "summary" });
 
 impl MetricLabels {
     /// The value of a label.

@@ -4,7 +4,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     str::FromStr,
     time::Duration,
 };
@@ -72,14 +71,7 @@ pub fn check_interval(field: &str, interval: Option<Duration>, found: &mut Viola
     }
 }
 
-impl fmt::Display for SamplingMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Periodic => "periodic",
-            Self::Random => "random",
-        })
-    }
-}
+named!(SamplingMode { Periodic: "periodic", Random: "random" });
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a sampling mode: use periodic or random")]
@@ -89,7 +81,9 @@ impl FromStr for SamplingMode {
     type Err = ParseSamplingError;
 
     fn from_str(text: &str) -> Result<Self, ParseSamplingError> {
-        let known = [Self::Periodic, Self::Random].into_iter().find(|one| one.to_string() == text);
-        known.ok_or_else(|| ParseSamplingError(text.to_owned()))
+        Self::ALL
+            .into_iter()
+            .find(|one| one.name() == text)
+            .ok_or_else(|| ParseSamplingError(text.to_owned()))
     }
 }

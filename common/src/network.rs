@@ -8,8 +8,6 @@ pub mod filter_table;
 
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ipv4Network {
     base: Ipv4Addr,
@@ -129,18 +127,7 @@ impl fmt::Display for Ipv4Network {
     }
 }
 
-impl Serialize for Ipv4Network {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Ipv4Network {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        text.parse().map_err(D::Error::custom)
-    }
-}
+stored_as_text!(Ipv4Network, Ipv4Network::from_str);
 
 #[cfg(test)]
 mod tests {

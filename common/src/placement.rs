@@ -235,23 +235,15 @@ impl fmt::Display for TopologyKey {
     }
 }
 
-impl fmt::Display for PlacementStrategy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Spread => "spread",
-            Self::Binpack => "binpack",
-            Self::Balanced => "balanced",
-        })
-    }
-}
+named!(PlacementStrategy { Spread: "spread", Binpack: "binpack", Balanced: "balanced" });
 
 impl FromStr for PlacementStrategy {
     type Err = ParseStrategyError;
 
     fn from_str(text: &str) -> Result<Self, ParseStrategyError> {
-        [Self::Spread, Self::Binpack, Self::Balanced]
+        Self::ALL
             .into_iter()
-            .find(|strategy| strategy.to_string() == text)
+            .find(|one| one.name() == text)
             .ok_or_else(|| ParseStrategyError(text.to_owned()))
     }
 }

@@ -14,7 +14,7 @@ mod cost;
 mod health;
 mod provider;
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -220,9 +220,6 @@ pub enum PoolPhase {
 }
 
 impl PoolPhase {
-    pub const ALL: [Self; 6] =
-        [Self::Asked, Self::Arriving, Self::Joined, Self::Cordoned, Self::Draining, Self::Deleting];
-
     /// Whether the machine takes instances now or soon.
     #[must_use]
     pub const fn is_staying(self) -> bool {
@@ -235,18 +232,14 @@ impl PoolPhase {
     }
 }
 
-impl fmt::Display for PoolPhase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Asked => "asked",
-            Self::Arriving => "arriving",
-            Self::Joined => "joined",
-            Self::Cordoned => "cordoned",
-            Self::Draining => "draining",
-            Self::Deleting => "deleting",
-        })
-    }
-}
+named!(PoolPhase {
+    Asked: "asked",
+    Arriving: "arriving",
+    Joined: "joined",
+    Cordoned: "cordoned",
+    Draining: "draining",
+    Deleting: "deleting"
+});
 
 /// An action on the pool, or a failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -280,30 +273,25 @@ pub enum PoolActionKind {
     Restored,
 }
 
-impl PoolActionKind {
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Asked => "asked",
-            Self::Adopted => "adopted",
-            Self::Joined => "joined",
-            Self::GivenUp => "given-up",
-            Self::Cordoned => "cordoned",
-            Self::Kept => "kept",
-            Self::Deleted => "deleted",
-            Self::Gone => "gone",
-            Self::Failed => "failed",
-            Self::Recovered => "recovered",
-            Self::Scaled => "scaled",
-            Self::Repaired => "repaired",
-            Self::Interrupted => "interrupted",
-            Self::Unusable => "unusable",
-            Self::Retired => "retired",
-            Self::Blocked => "blocked",
-            Self::Restored => "restored",
-        }
-    }
-}
+named!(PoolActionKind {
+    Asked: "asked",
+    Adopted: "adopted",
+    Joined: "joined",
+    GivenUp: "given-up",
+    Cordoned: "cordoned",
+    Kept: "kept",
+    Deleted: "deleted",
+    Gone: "gone",
+    Failed: "failed",
+    Recovered: "recovered",
+    Scaled: "scaled",
+    Repaired: "repaired",
+    Interrupted: "interrupted",
+    Unusable: "unusable",
+    Retired: "retired",
+    Blocked: "blocked",
+    Restored: "restored"
+});
 
 impl PoolSpec {
     /// A name for a new machine, from random bits.

@@ -2,8 +2,6 @@
 
 pub mod amount;
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 /// CPU in thousandths of a core and memory in bytes.
@@ -82,16 +80,5 @@ impl std::iter::Sum for Resources {
     }
 }
 
-impl ResourceKind {
-    /// Memory comes first, because its shortage is worse.
-    pub const ALL: [Self; 2] = [Self::Memory, Self::Cpu];
-}
-
-impl fmt::Display for ResourceKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Cpu => "cpu",
-            Self::Memory => "memory",
-        })
-    }
-}
+// Memory comes first, because its shortage is worse.
+named!(ResourceKind { Memory: "memory", Cpu: "cpu" });

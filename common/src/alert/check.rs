@@ -281,14 +281,8 @@ pub fn matcher(text: &str) -> Result<LabelMatcher, String> {
     let wrong = || format!("{text:?} is not a matcher such as severity=\"critical\" or team=~\"web|db\"");
     let at = text.find(['=', '!']).ok_or_else(wrong)?;
     let (label, rest) = text.split_at_checked(at).ok_or_else(wrong)?;
-    let ops = [
-        ("=~", MatchOp::Matches),
-        ("!~", MatchOp::NotMatches),
-        ("!=", MatchOp::NotEqual),
-        ("=", MatchOp::Equal),
-    ];
-    let (op, value) =
-        ops.into_iter().find_map(|(sign, op)| Some((op, rest.strip_prefix(sign)?))).ok_or_else(wrong)?;
+    let parts = MatchOp::ALL.into_iter().find_map(|op| Some((op, rest.strip_prefix(op.name())?)));
+    let (op, value) = parts.ok_or_else(wrong)?;
     let (label, value) = (label.trim(), value.trim());
     let value = match value.strip_prefix('"') {
         Some(quoted) => {

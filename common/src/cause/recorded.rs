@@ -69,16 +69,9 @@ pub enum FailedCall {
     Delete,
 }
 
-impl FailedCall {
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::List => "list",
-            Self::Create => "create",
-            Self::Delete => "delete",
-        }
-    }
+named!(FailedCall { List: "list", Create: "create", Delete: "delete" });
 
+impl FailedCall {
     /// Returns the text for [`Pool::trouble`].
     #[must_use]
     pub fn record(self, error: impl std::fmt::Display) -> String {
@@ -89,7 +82,7 @@ impl FailedCall {
     #[must_use]
     pub fn read(trouble: &str) -> Option<(Self, &str)> {
         let (name, error) = trouble.split_once(": ")?;
-        let call = [Self::List, Self::Create, Self::Delete].into_iter().find(|call| call.name() == name)?;
+        let call = Self::ALL.into_iter().find(|call| call.name() == name)?;
         Some((call, error))
     }
 }

@@ -1,6 +1,6 @@
 //! The cluster's network settings.
 
-use std::{fmt, net::Ipv4Addr, ops::RangeInclusive};
+use std::{net::Ipv4Addr, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,16 +26,7 @@ pub enum NetworkMode {
     Routed,
 }
 
-impl fmt::Display for NetworkMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::HostPorts => "host-ports",
-            Self::Prepared => "prepared",
-            Self::Shared => "shared",
-            Self::Routed => "routed",
-        })
-    }
-}
+named!(NetworkMode { HostPorts: "host-ports", Prepared: "prepared", Shared: "shared", Routed: "routed" });
 
 /// `None` or empty = the default.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -44,22 +44,17 @@ pub enum MetricUnit {
     Index,
 }
 
-impl MetricUnit {
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Count => "count",
-            Self::Truth => "0 or 1",
-            Self::Ratio => "ratio",
-            Self::Cores => "cores",
-            Self::Bytes => "bytes",
-            Self::Seconds => "seconds",
-            Self::PerSecond => "1/s",
-            Self::BytesPerSecond => "bytes/s",
-            Self::Index => "position",
-        }
-    }
-}
+named!(MetricUnit {
+    Count: "count",
+    Truth: "0 or 1",
+    Ratio: "ratio",
+    Cores: "cores",
+    Bytes: "bytes",
+    Seconds: "seconds",
+    PerSecond: "1/s",
+    BytesPerSecond: "bytes/s",
+    Index: "position"
+});
 
 /// Which process reports a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -49,16 +49,8 @@ pub struct ParseSelectorError {
     pub reason: String,
 }
 
-impl MatchOp {
-    const fn symbol(self) -> &'static str {
-        match self {
-            Self::Equal => "=",
-            Self::NotEqual => "!=",
-            Self::Matches => "=~",
-            Self::NotMatches => "!~",
-        }
-    }
-}
+// Parsers try them in this order, because `=~` begins with `=`.
+named!(MatchOp { Matches: "=~", NotMatches: "!~", NotEqual: "!=", Equal: "=" });
 
 impl LabelMatcher {
     /// # Errors
@@ -111,7 +103,7 @@ impl Eq for LabelMatcher {}
 
 impl fmt::Display for LabelMatcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}\"{}\"", self.label, self.op.symbol(), EscapedLabelValue(&self.value))
+        write!(f, "{}{}\"{}\"", self.label, self.op, EscapedLabelValue(&self.value))
     }
 }
 
@@ -232,8 +224,7 @@ impl<'a> SelectorParser<'a> {
         if label.is_empty() {
             return Err(self.error("expected a label name"));
         }
-        let ops = [MatchOp::Matches, MatchOp::NotMatches, MatchOp::NotEqual, MatchOp::Equal];
-        let Some(op) = ops.into_iter().find(|op| self.takes(op.symbol())) else {
+        let Some(op) = MatchOp::ALL.into_iter().find(|op| self.takes(op.name())) else {
             return Err(self.error("expected one of = != =~ !~"));
         };
         self.space();

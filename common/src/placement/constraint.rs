@@ -9,8 +9,6 @@ mod version;
 
 use std::{collections::BTreeMap, fmt, net::IpAddr};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
-
 pub use self::{
     parse::ParseConstraintError,
     version::{Version, VersionRange},
@@ -214,16 +212,7 @@ impl fmt::Display for ConstraintOperand {
     }
 }
 
-impl fmt::Display for ComparisonOp {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Less => "<",
-            Self::LessOrEqual => "<=",
-            Self::Greater => ">",
-            Self::GreaterOrEqual => ">=",
-        })
-    }
-}
+named!(ComparisonOp { Less: "<", LessOrEqual: "<=", Greater: ">", GreaterOrEqual: ">=" });
 
 impl fmt::Display for Constraint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -246,17 +235,7 @@ impl fmt::Display for Constraint {
     }
 }
 
-impl Serialize for Constraint {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Constraint {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::parse_stored(&String::deserialize(deserializer)?).map_err(D::Error::custom)
-    }
-}
+stored_as_text!(Constraint, Constraint::parse_stored);
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{HetznerProvider, MAX_POOL_NODES, NodeTemplate, PoolPace, PoolPackage, PoolSpec, ProviderSpec};
-use crate::{Violations, placement::constraint::POOL_LABEL};
+use crate::{Violations, placement::constraint::POOL_LABEL, text_forms::is_name};
 
 /// Node names start with the name of their pool.
 const MAX_NAME: usize = 40;
@@ -16,10 +16,7 @@ impl PoolSpec {
     #[must_use]
     pub fn violations(&self) -> Violations {
         let mut found = Violations::default();
-        let named = (1..=MAX_NAME).contains(&self.name.len())
-            && self.name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
-            && self.name.starts_with(|c: char| c.is_ascii_alphanumeric());
-        if !named {
+        if self.name.len() > MAX_NAME || !is_name(&self.name, "_.-") {
             let text = format!(
                 "{:?} is not a valid name: use 1 to {MAX_NAME} characters from a-z A-Z 0-9 _ . -, \
                  starting with a letter or digit",

@@ -60,30 +60,15 @@ pub enum PoolObstacle {
     Service,
 }
 
-impl PoolObstacle {
-    pub const ALL: [Self; 7] = [
-        Self::Machines,
-        Self::Budget,
-        Self::Repair,
-        Self::Drain,
-        Self::Replacement,
-        Self::Unverified,
-        Self::Service,
-    ];
-
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Machines => "machines",
-            Self::Budget => "budget",
-            Self::Repair => "repair",
-            Self::Drain => "drain",
-            Self::Replacement => "replacement",
-            Self::Unverified => "unverified",
-            Self::Service => "service",
-        }
-    }
-}
+named!(PoolObstacle {
+    Machines: "machines",
+    Budget: "budget",
+    Repair: "repair",
+    Drain: "drain",
+    Replacement: "replacement",
+    Unverified: "unverified",
+    Service: "service"
+});
 
 impl MeasuredMachine {
     #[must_use]

@@ -351,22 +351,15 @@ impl ScheduledFloor {
     }
 }
 
+named!(AutoscaleMode {
+    Reactive: "reactive",
+    Predictive: "predictive",
+    Hybrid: "hybrid",
+    Schedule: "schedule",
+    Off: "off"
+});
+
 impl AutoscaleMode {
-    /// The name in files and tables.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Reactive => "reactive",
-            Self::Predictive => "predictive",
-            Self::Hybrid => "hybrid",
-            Self::Schedule => "schedule",
-            Self::Off => "off",
-        }
-    }
-
-    /// In the order in which users see them.
-    pub const ALL: [Self; 5] = [Self::Reactive, Self::Predictive, Self::Hybrid, Self::Schedule, Self::Off];
-
     /// Whether forecasts are computed.
     #[must_use]
     pub const fn uses_forecast(self) -> bool {

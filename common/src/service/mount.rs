@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::image_reference_error;
-use crate::{Violations, image::is_pushed, placement::ProjectHome};
+use crate::{Violations, image::is_pushed, placement::ProjectHome, text_forms::is_name};
 
 /// The kernel's kinds of mount propagation, as Docker spells them.
 pub const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
@@ -86,10 +86,7 @@ pub struct HomePath {
 /// Whether container engines accept this as the name of a volume.
 #[must_use]
 pub fn is_volume_name(name: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric();
-    name.len() > 1
-        && name.bytes().next().is_some_and(is_plain)
-        && name.bytes().all(|byte| is_plain(byte) || b"_.-".contains(&byte))
+    name.len() > 1 && is_name(name, "_.-")
 }
 
 /// Whether this is a supported option of a tmpfs. The engine also knows others, such as `bind`, which are unsafe here.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{BalancePolicy, ServiceSpec, validate::check_aliases};
-use crate::Violations;
+use crate::{Violations, text_forms::is_name};
 
 const MAX_NETWORKS: usize = 64;
 const MAX_NAME: usize = 128;
@@ -86,10 +86,7 @@ pub fn network_name_error(name: &str) -> Option<String> {
     if ["host", "none"].contains(&name) {
         return Some(format!("the network name {name} is reserved"));
     }
-    let is_valid = name.len() <= MAX_NAME
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
-    (!is_valid).then(|| {
+    (name.len() > MAX_NAME || !is_name(name, "_.-")).then(|| {
         format!(
             "{name:?} is not a valid network name: use 1 to {MAX_NAME} characters from a-z A-Z 0-9 _ . -, starting \
              with a letter or digit"

@@ -78,19 +78,7 @@ pub enum ProbeKind {
     Liveness,
 }
 
-impl ProbeKind {
-    pub const ALL: [Self; 3] = [Self::Startup, Self::Readiness, Self::Liveness];
-
-    /// The name in the API and in Compose files.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Startup => "startup",
-            Self::Readiness => "readiness",
-            Self::Liveness => "liveness",
-        }
-    }
-}
+named!(ProbeKind { Startup: "startup", Readiness: "readiness", Liveness: "liveness" });
 
 impl Probes {
     #[must_use]

@@ -5,8 +5,6 @@
 //!
 //! Invariant: a rollout belongs to exactly one generation. A new generation starts a new rollout.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -145,13 +143,9 @@ impl Rollout {
     }
 }
 
-impl fmt::Display for RolloutPhase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Running => "running",
-            Self::AwaitingPromotion => "awaiting promotion",
-            Self::Paused => "paused",
-            Self::Completed => "completed",
-        })
-    }
-}
+named!(RolloutPhase {
+    Running: "running",
+    AwaitingPromotion: "awaiting promotion",
+    Paused: "paused",
+    Completed: "completed"
+});

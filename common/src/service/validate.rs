@@ -9,7 +9,7 @@ use super::{
     PortPublishing, PortSpec, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
     ServiceSpec, UpdatePolicy, backup, depends_on, image_reference_error, route,
 };
-use crate::{Violations, monitoring::check_interval};
+use crate::{Violations, monitoring::check_interval, text_forms::is_name};
 
 /// Keeps Docker's container names short: `skein-<service>-<slot>-<instance>-<attempt>`.
 const MAX_NAME: usize = 63;
@@ -317,10 +317,7 @@ fn check_process(container: &ContainerSpec, found: &mut Violations) {
 }
 
 fn check_name(name: &str, found: &mut Violations) {
-    let valid = name.len() <= MAX_NAME
-        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
-    if !valid {
+    if name.len() > MAX_NAME || !is_name(name, "_.-") {
         found.add(
             "spec.name",
             format!(
