@@ -16,11 +16,6 @@ const MAX_REPORTS: usize = 100_000;
 /// Identifies an external metric: the service, and the name of the target.
 pub type ExternalMetricKey = (ServiceId, String);
 
-/// Why a value could not be read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct MetricSourceError(pub(crate) String);
-
 /// The state of the leader's autoscaler, shared with the API.
 #[derive(Debug, Default)]
 pub struct LeaderAutoscaling {
@@ -29,7 +24,7 @@ pub struct LeaderAutoscaling {
     /// External metrics that could be read.
     external: Mutex<BTreeMap<ExternalMetricKey, u64>>,
     /// Why the other external metrics could not be read.
-    failures: Mutex<BTreeMap<ExternalMetricKey, MetricSourceError>>,
+    failures: Mutex<BTreeMap<ExternalMetricKey, String>>,
     clock: Mutex<Option<ClockAnchor>>,
     pub(crate) poked: Notify,
 }
@@ -74,7 +69,7 @@ impl LeaderAutoscaling {
     pub fn set_external_metrics(
         &self,
         external: BTreeMap<ExternalMetricKey, u64>,
-        failures: BTreeMap<ExternalMetricKey, MetricSourceError>,
+        failures: BTreeMap<ExternalMetricKey, String>,
     ) {
         let mut known = self.external.lock();
         if external.iter().any(|(key, value)| known.get(key).is_some_and(|before| value > before)) {
@@ -86,7 +81,7 @@ impl LeaderAutoscaling {
 
     /// The service's unreadable external metrics, as pairs of target name and reason.
     #[must_use]
-    pub fn failures(&self, service: ServiceId) -> Vec<(String, MetricSourceError)> {
+    pub fn failures(&self, service: ServiceId) -> Vec<(String, String)> {
         let failures = self.failures.lock();
         let own = failures.iter().filter(|((of, _), _)| *of == service);
         own.map(|((_, name), failure)| (name.clone(), failure.clone())).collect()

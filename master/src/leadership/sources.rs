@@ -30,7 +30,7 @@ use tonic::transport::Endpoint;
 use self::service_host::{OpenConnection, ServiceHosts};
 use crate::{
     agent_streams::exec::ExecStreams,
-    controllers::autoscaler::{ExternalMetricKey, LeaderAutoscaling, MetricSourceError},
+    controllers::autoscaler::{ExternalMetricKey, LeaderAutoscaling},
     http_client::{HttpCall, HttpLimits, send_over},
 };
 
@@ -82,7 +82,7 @@ fn active_sources(state: &ClusterState) -> Vec<(ExternalMetricKey, String, Metri
 async fn query_sources(
     hosts: &ServiceHosts,
     questions: Vec<(ExternalMetricKey, String, MetricSource)>,
-) -> (BTreeMap<ExternalMetricKey, u64>, BTreeMap<ExternalMetricKey, MetricSourceError>) {
+) -> (BTreeMap<ExternalMetricKey, u64>, BTreeMap<ExternalMetricKey, String>) {
     let (mut numbers, mut failures) = (BTreeMap::new(), BTreeMap::new());
     let mut asking = JoinSet::new();
     let mut waiting = questions.into_iter();
@@ -95,11 +95,7 @@ async fn query_sources(
                     query_source(hosts.connect(key.0, &source).await?, &source, &service, &key.1).await
                 };
                 let answer = timeout(WITHIN, query).await;
-                (
-                    key,
-                    answer
-                        .unwrap_or_else(|_| Err(MetricSourceError(format!("no response within {WITHIN:?}")))),
-                )
+                (key, answer.unwrap_or_else(|_| Err(format!("no response within {WITHIN:?}"))))
             });
         }
         match asking.join_next().await {
@@ -115,10 +111,10 @@ async fn query_sources(
 /// Logs each source once when it starts to fail, and once when it recovers.
 fn log_source_changes(
     broken: &mut BTreeSet<ExternalMetricKey>,
-    failures: &BTreeMap<ExternalMetricKey, MetricSourceError>,
+    failures: &BTreeMap<ExternalMetricKey, String>,
 ) {
     for ((service, metric), failure) in failures.iter().filter(|(key, _)| !broken.contains(*key)) {
-        tracing::info!(%service, metric, error = failure as &dyn std::error::Error, "failed to read an external metric");
+        tracing::info!(%service, metric, error = %failure, "failed to read an external metric");
     }
     for (service, metric) in broken.iter().filter(|key| !failures.contains_key(*key)) {
         tracing::info!(%service, metric, "external metric is available again");
@@ -131,7 +127,7 @@ async fn query_source(
     source: &MetricSource,
     service: &str,
     metric: &str,
-) -> Result<u64, MetricSourceError> {
+) -> Result<u64, String> {
     match source {
         MetricSource::Prometheus { url, query } => {
             let url = format!("{}/api/v1/query?query={}", url.trim_end_matches('/'), escaped(query));
@@ -140,8 +136,7 @@ async fn query_source(
         MetricSource::Json { url, pointer } => json(&get(tunnel, url.clone()).await?, pointer),
         MetricSource::Grpc { address, query } => {
             let endpoint = Endpoint::from_shared(format!("http://{address}"));
-            let endpoint =
-                endpoint.map_err(|error| MetricSourceError(error.to_string()))?.connect_timeout(WITHIN);
+            let endpoint = endpoint.map_err(|error| error.to_string())?.connect_timeout(WITHIN);
             let mut client = MetricSourceClient::new(match tunnel {
                 Some(tunnel) => endpoint.connect_with_connector_lazy(OpenConnection(Some(tunnel))),
                 None => endpoint.connect_lazy(),
@@ -152,24 +147,24 @@ async fn query_source(
                 query: query.clone(),
             };
             let answer = client.get_metric(request).await;
-            milli(answer.map_err(|status| MetricSourceError(status.message().to_owned()))?.into_inner().value)
+            milli(answer.map_err(|status| status.message().to_owned())?.into_inner().value)
         }
     }
 }
 
-async fn get(tunnel: Option<DuplexStream>, url: String) -> Result<bytes::Bytes, MetricSourceError> {
+async fn get(tunnel: Option<DuplexStream>, url: String) -> Result<bytes::Bytes, String> {
     let bounds = HttpLimits { within: WITHIN, body_bytes: BODY_BYTES };
     // No proxy, as for gRPC sources: a deployer chooses the URL, and must not borrow the master's proxy account.
     let answer = send_over(tunnel, HttpCall::get(url).with_bounds(bounds).direct()).await;
-    answer.map_err(|error| MetricSourceError(error.to_string()))
+    answer.map_err(|error| error.to_string())
 }
 
 /// Converts a finite, non-negative number to thousandths.
-fn milli(number: f64) -> Result<u64, MetricSourceError> {
+fn milli(number: f64) -> Result<u64, String> {
     /// The largest value whose thousandths still fit into 64 bits.
     const MAX_VALUE: f64 = 9.0e15;
     if !(0.0..=MAX_VALUE).contains(&number) {
-        return Err(MetricSourceError(format!("{number} is not a number from 0 to {MAX_VALUE}")));
+        return Err(format!("{number} is not a number from 0 to {MAX_VALUE}"));
     }
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     let milli = (number * 1000.0).round() as u64;
@@ -177,63 +172,50 @@ fn milli(number: f64) -> Result<u64, MetricSourceError> {
 }
 
 /// Parses the response to an instant query: a scalar, or a vector with one sample.
-fn prometheus(body: &[u8]) -> Result<u64, MetricSourceError> {
-    let answer: Value =
-        serde_json::from_slice(body).map_err(|error| MetricSourceError(format!("invalid JSON: {error}")))?;
+fn prometheus(body: &[u8]) -> Result<u64, String> {
+    let answer: Value = serde_json::from_slice(body).map_err(|error| format!("invalid JSON: {error}"))?;
     if answer["status"] != "success" {
         let error = answer["error"].as_str().unwrap_or("the response is not a Prometheus query result");
-        return Err(MetricSourceError(error.chars().take(200).collect()));
+        return Err(error.chars().take(200).collect());
     }
     let result = &answer["data"]["result"];
     let sample = match (answer["data"]["resultType"].as_str(), result.as_array()) {
         (Some("scalar"), Some(_)) => result,
         (Some("vector"), Some(series)) => match series.as_slice() {
             [one] => &one["value"],
-            [] => return Err(MetricSourceError("the query returned no data".to_owned())),
+            [] => return Err("the query returned no data".to_owned()),
             many => {
-                return Err(MetricSourceError(format!(
+                return Err(format!(
                     "the query returned {} series instead of one: aggregate them with sum()",
                     many.len()
-                )));
+                ));
             }
         },
         (kind, _) => {
-            return Err(MetricSourceError(format!(
-                "the query returned a {}, not a single number",
-                kind.unwrap_or("nothing")
-            )));
+            return Err(format!("the query returned a {}, not a single number", kind.unwrap_or("nothing")));
         }
     };
-    let text = sample[1].as_str().ok_or_else(|| MetricSourceError("the sample has no value".to_owned()))?;
-    milli(text.parse().map_err(|_| MetricSourceError(format!("{text:?} is not a number")))?)
+    let text = sample[1].as_str().ok_or_else(|| "the sample has no value".to_owned())?;
+    milli(text.parse().map_err(|_| format!("{text:?} is not a number"))?)
 }
 
-fn json(body: &[u8], pointer: &str) -> Result<u64, MetricSourceError> {
-    let answer: Value =
-        serde_json::from_slice(body).map_err(|error| MetricSourceError(format!("invalid JSON: {error}")))?;
-    let found = answer
-        .pointer(pointer)
-        .ok_or_else(|| MetricSourceError(format!("there is no value at {pointer}")))?;
+fn json(body: &[u8], pointer: &str) -> Result<u64, String> {
+    let answer: Value = serde_json::from_slice(body).map_err(|error| format!("invalid JSON: {error}"))?;
+    let found = answer.pointer(pointer).ok_or_else(|| format!("there is no value at {pointer}"))?;
     match found.as_f64() {
         Some(number) => milli(number),
         None => {
             let text: String = found.to_string().chars().take(60).collect();
-            Err(MetricSourceError(format!("{text} is not a number")))
+            Err(format!("{text} is not a number"))
         }
     }
 }
 
 /// Percent-encodes a string for use as the value of a query parameter.
 fn escaped(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    escaped
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
+    let escape = |byte| if is_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") };
+    text.bytes().map(escape).collect()
 }
 
 #[cfg(test)]

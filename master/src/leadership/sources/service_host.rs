@@ -19,9 +19,7 @@ use skein_common::{
 use skein_master_state::{ClusterState, sleep::has_name, state::Service};
 use tokio::io::DuplexStream;
 
-use crate::{
-    agent_streams::exec::ExecStreams, controllers::autoscaler::MetricSourceError, http_client::host_and_port,
-};
+use crate::{agent_streams::exec::ExecStreams, http_client::host_and_port};
 
 #[derive(Clone)]
 pub(super) struct ServiceHosts {
@@ -35,7 +33,7 @@ impl ServiceHosts {
         &self,
         client: ServiceId,
         source: &MetricSource,
-    ) -> Result<Option<DuplexStream>, MetricSourceError> {
+    ) -> Result<Option<DuplexStream>, String> {
         let state = &*self.state;
         let address = match source {
             MetricSource::Prometheus { url, .. } | MetricSource::Json { url, .. } => host_and_port(url),
@@ -49,11 +47,8 @@ impl ServiceHosts {
             .min_by_key(|one| {
                 one.node.and_then(|id| state.node(id)).is_none_or(|node| node.liveness != Liveness::Ready)
             })
-            .ok_or_else(|| {
-                MetricSourceError(format!("service {} has no ready instance", service.spec.name))
-            })?;
-        let failed =
-            |why| MetricSourceError(format!("cannot connect to {}: {why}", state.instance_name(instance)));
+            .ok_or_else(|| format!("service {} has no ready instance", service.spec.name))?;
+        let failed = |why| format!("cannot connect to {}: {why}", state.instance_name(instance));
         self.agents.connect(instance, port).await.map(Some).map_err(failed)
     }
 }
