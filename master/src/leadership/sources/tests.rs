@@ -50,10 +50,10 @@ fn a_response_must_contain_exactly_one_non_negative_number() {
     }
 }
 
-fn check(answer: Result<u64, MetricSourceError>, expected: Result<u64, &str>, body: &str) {
+fn check(answer: Result<u64, String>, expected: Result<u64, &str>, body: &str) {
     match (answer, expected) {
         (Ok(number), Ok(expected)) => assert_eq!(number, expected, "{body}"),
-        (Err(failure), Err(part)) => assert!(failure.to_string().contains(part), "{body}: {failure}"),
+        (Err(failure), Err(part)) => assert!(failure.contains(part), "{body}: {failure}"),
         (answer, expected) => panic!("{body}: {answer:?}, not {expected:?}"),
     }
 }
