@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use serde::Deserialize;
 use skein_master_consensus::raft::recover::RecoverCause;
 use skein_master_consensus::store::RaftTiming;
@@ -269,7 +269,8 @@ impl MasterInvocation {
     pub fn parse<A: Into<OsString> + Clone>(
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Self, ConfigError> {
-        let run = match CommandLine::try_parse_from(arguments)?.command {
+        let matches = CommandLine::command().try_get_matches_from(arguments)?;
+        let run = match CommandLine::from_arg_matches(&matches)?.command {
             MasterSubcommand::Run(run) => run,
             MasterSubcommand::Recover { data_dir, outdated, reset_time } => {
                 let cause = match (outdated, reset_time) {
@@ -288,52 +289,16 @@ impl MasterInvocation {
                 return Err(settings::write_manual(CommandLine::command(), folder));
             }
         };
-        let file = run.config.clone();
-        let settings = match run.config {
-            Some(file) => run.settings.or(settings::read(file)?),
-            None => run.settings,
-        };
+        let MasterRunArgs { config: file, mut settings } = *run;
+        if let Some((file, given)) = file.clone().zip(matches.subcommand_matches("run")) {
+            settings = settings::read(file)?;
+            settings.update_from_arg_matches(given)?;
+        }
         settings.check().map(|config| Self::Run(Box::new(config))).map_err(|error| error.with_file(file))
     }
 }
 
 impl Settings {
-    /// Returns these settings, with missing ones taken from `other`.
-    fn or(self, other: Self) -> Self {
-        Self {
-            name: self.name.or(other.name),
-            data_dir: self.data_dir.or(other.data_dir),
-            api_address: self.api_address.or(other.api_address),
-            cluster_address: self.cluster_address.or(other.cluster_address),
-            metrics_address: self.metrics_address.or(other.metrics_address),
-            advertise_api_address: self.advertise_api_address.or(other.advertise_api_address),
-            initial_masters: self.initial_masters.or(other.initial_masters),
-            election_timeout: self.election_timeout.or(other.election_timeout),
-            heartbeat_interval: self.heartbeat_interval.or(other.heartbeat_interval),
-            autoscale_period: self.autoscale_period.or(other.autoscale_period),
-            node_down_after: self.node_down_after.or(other.node_down_after),
-            provider_dir: self.provider_dir.or(other.provider_dir),
-            alert_programs: self.alert_programs.or(other.alert_programs),
-            credentials_dir: self.credentials_dir.or(other.credentials_dir),
-            backup_dir: self.backup_dir.or(other.backup_dir),
-            local_backups: self.local_backups.or(other.local_backups),
-            backup_schedule: self.backup_schedule.or(other.backup_schedule),
-            backup_endpoint: self.backup_endpoint.or(other.backup_endpoint),
-            backup_region: self.backup_region.or(other.backup_region),
-            backup_credentials_file: self.backup_credentials_file.or(other.backup_credentials_file),
-            upgrade_delay: self.upgrade_delay.or(other.upgrade_delay),
-            log_format: self.log_format.or(other.log_format),
-            new: self.new.or(other.new),
-            network_mode: self.network_mode.or(other.network_mode),
-            join: self.join.or(other.join),
-            cluster_key_file: self.cluster_key_file.or(other.cluster_key_file),
-            address: self.address.or(other.address),
-            api_names: self.api_names.or(other.api_names),
-            socket: self.socket.or(other.socket),
-            insecure: self.insecure.or(other.insecure),
-        }
-    }
-
     fn check(self) -> Result<MasterRunConfig, ConfigError> {
         let mut wrong = Vec::new();
         let name = self.name.clone().unwrap_or_default();
