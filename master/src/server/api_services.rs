@@ -2,21 +2,9 @@
 
 use std::sync::Arc;
 
-use skein_proto::v1::{
-    access_service_server::AccessServiceServer, agent_service_server::AgentServiceServer,
-    alert_service_server::AlertServiceServer, autoscale_service_server::AutoscaleServiceServer,
-    backup_service_server::BackupServiceServer, balance_service_server::BalanceServiceServer,
-    certificate_service_server::CertificateServiceServer,
-    cluster_key_service_server::ClusterKeyServiceServer, cluster_service_server::ClusterServiceServer,
-    config_service_server::ConfigServiceServer, console_service_server::ConsoleServiceServer,
-    event_service_server::EventServiceServer, image_service_server::ImageServiceServer,
-    instance_service_server::InstanceServiceServer, join_service_server::JoinServiceServer,
-    metrics_service_server::MetricsServiceServer, network_service_server::NetworkServiceServer,
-    node_service_server::NodeServiceServer, operation_service_server::OperationServiceServer,
-    owner_service_server::OwnerServiceServer, pool_service_server::PoolServiceServer,
-    secret_service_server::SecretServiceServer, service_service_server::ServiceServiceServer,
-    stack_service_server::StackServiceServer, usage_service_server::UsageServiceServer,
-    volume_service_server::VolumeServiceServer,
+use skein_proto::{
+    MAX_MESSAGE_BYTES,
+    v1::{self, agent_service_server::AgentServiceServer},
 };
 use tonic::{codec::CompressionEncoding, server::NamedService};
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -27,94 +15,73 @@ use crate::grpc::Api;
 /// Maximum decompressed size of a request to a method that does not require a token.
 const PUBLIC_REQUEST_BYTES: usize = 4 * 1024;
 
+macro_rules! limited {
+    ($server:expr, $bytes:expr) => {
+        $server.accept_compressed(CompressionEncoding::Gzip).max_decoding_message_size($bytes)
+    };
+}
+
+macro_rules! user_services {
+    ($($module:ident::$server:ident $(at least $bytes:expr)?;)*) => {
+        /// The services that reflection lists: those of the API port. The cluster port's service is described, but not
+        /// listed.
+        pub(super) const SERVICES: &[&str] = &[
+            $(<v1::$module::$server<Api> as NamedService>::NAME,)*
+            <AgentServiceServer<Api> as NamedService>::NAME,
+        ];
+
+        fn user_routes(api: &Arc<Api>, bytes: usize) -> Routes {
+            Routes::default()$(
+                .with(limited!(v1::$module::$server::from_arc(api.clone()), bytes$(.max($bytes))?))
+                .with_public_methods(limited!(v1::$module::$server::from_arc(api.clone()), PUBLIC_REQUEST_BYTES))
+            )*
+        }
+    };
+}
+
+user_services! {
+    // `PlanServices` receives all specs of a deployment in one request. Each spec has its own limit (`grpc::write`).
+    service_service_server::ServiceServiceServer at least MAX_MESSAGE_BYTES;
+    instance_service_server::InstanceServiceServer;
+    node_service_server::NodeServiceServer;
+    cluster_service_server::ClusterServiceServer;
+    config_service_server::ConfigServiceServer;
+    console_service_server::ConsoleServiceServer;
+    event_service_server::EventServiceServer;
+    image_service_server::ImageServiceServer;
+    usage_service_server::UsageServiceServer;
+    metrics_service_server::MetricsServiceServer;
+    balance_service_server::BalanceServiceServer;
+    autoscale_service_server::AutoscaleServiceServer;
+    pool_service_server::PoolServiceServer;
+    alert_service_server::AlertServiceServer;
+    access_service_server::AccessServiceServer;
+    join_service_server::JoinServiceServer;
+    certificate_service_server::CertificateServiceServer;
+    secret_service_server::SecretServiceServer;
+    network_service_server::NetworkServiceServer;
+    owner_service_server::OwnerServiceServer;
+    stack_service_server::StackServiceServer at least MAX_MESSAGE_BYTES;
+    backup_service_server::BackupServiceServer;
+    volume_service_server::VolumeServiceServer;
+    operation_service_server::OperationServiceServer at least MAX_MESSAGE_BYTES;
+    cluster_key_service_server::ClusterKeyServiceServer;
+}
+
 /// The services of the API port, which also accept compressed requests. The size limit applies to the decompressed
 /// message.
 pub(super) fn api_routes(api: &Arc<Api>, bytes: usize, health: HealthServer<impl Health>) -> Routes {
-    let mut routes = Routes::default();
-    macro_rules! public {
-        ($server:expr) => {
-            $server
-                .accept_compressed(CompressionEncoding::Gzip)
-                .max_decoding_message_size(PUBLIC_REQUEST_BYTES)
-        };
-    }
-    macro_rules! serve {
-        ($($server:ident up to $bytes:expr;)*) => {$(
-            let server = $server::from_arc(api.clone()).accept_compressed(CompressionEncoding::Gzip);
-            routes = routes.with(server.max_decoding_message_size($bytes));
-            routes = routes.with_public_methods(public!($server::from_arc(api.clone())));
-        )*};
-    }
-    serve! {
-        // `PlanServices` receives all specs of a deployment in one request. Each spec has its own limit
-        // (`grpc::write`).
-        ServiceServiceServer up to bytes.max(skein_proto::MAX_MESSAGE_BYTES);
-        StackServiceServer up to bytes.max(skein_proto::MAX_MESSAGE_BYTES);
-        InstanceServiceServer up to bytes;
-        NodeServiceServer up to bytes;
-        ClusterServiceServer up to bytes;
-        ConfigServiceServer up to bytes;
-        ConsoleServiceServer up to bytes;
-        EventServiceServer up to bytes;
-        ImageServiceServer up to bytes;
-        UsageServiceServer up to bytes;
-        MetricsServiceServer up to bytes;
-        BalanceServiceServer up to bytes;
-        AutoscaleServiceServer up to bytes;
-        PoolServiceServer up to bytes;
-        AlertServiceServer up to bytes;
-        AccessServiceServer up to bytes;
-        JoinServiceServer up to bytes;
-        CertificateServiceServer up to bytes;
-        SecretServiceServer up to bytes;
-        NetworkServiceServer up to bytes;
-        OwnerServiceServer up to bytes;
-        BackupServiceServer up to bytes;
-        VolumeServiceServer up to bytes;
-        OperationServiceServer up to bytes.max(skein_proto::MAX_MESSAGE_BYTES);
-        ClusterKeyServiceServer up to bytes;
-    }
     let agents = AgentServiceServer::from_arc(api.clone())
-        .max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(skein_proto::MAX_MESSAGE_BYTES);
-    routes
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    user_routes(api, bytes)
         .with(agents)
-        .with(public!(health))
+        .with(limited!(health, PUBLIC_REQUEST_BYTES))
         // Built lazily: each version keeps its own copy of the API descriptors, and most masters never serve
         // reflection.
-        .with_lazy(|| Ok(public!(reflection().build_v1()?)))
-        .with_lazy(|| Ok(public!(reflection().build_v1alpha()?)))
+        .with_lazy(|| Ok(limited!(reflection().build_v1()?, PUBLIC_REQUEST_BYTES)))
+        .with_lazy(|| Ok(limited!(reflection().build_v1alpha()?, PUBLIC_REQUEST_BYTES)))
 }
-
-/// The services that reflection lists: those of the API port. The cluster port's service is described, but not listed.
-pub(super) const SERVICES: &[&str] = &[
-    <ServiceServiceServer<Api> as NamedService>::NAME,
-    <InstanceServiceServer<Api> as NamedService>::NAME,
-    <NodeServiceServer<Api> as NamedService>::NAME,
-    <ClusterServiceServer<Api> as NamedService>::NAME,
-    <ConfigServiceServer<Api> as NamedService>::NAME,
-    <ConsoleServiceServer<Api> as NamedService>::NAME,
-    <EventServiceServer<Api> as NamedService>::NAME,
-    <ImageServiceServer<Api> as NamedService>::NAME,
-    <UsageServiceServer<Api> as NamedService>::NAME,
-    <MetricsServiceServer<Api> as NamedService>::NAME,
-    <BalanceServiceServer<Api> as NamedService>::NAME,
-    <AutoscaleServiceServer<Api> as NamedService>::NAME,
-    <PoolServiceServer<Api> as NamedService>::NAME,
-    <AlertServiceServer<Api> as NamedService>::NAME,
-    <AccessServiceServer<Api> as NamedService>::NAME,
-    <JoinServiceServer<Api> as NamedService>::NAME,
-    <CertificateServiceServer<Api> as NamedService>::NAME,
-    <SecretServiceServer<Api> as NamedService>::NAME,
-    <NetworkServiceServer<Api> as NamedService>::NAME,
-    <OwnerServiceServer<Api> as NamedService>::NAME,
-    <StackServiceServer<Api> as NamedService>::NAME,
-    <BackupServiceServer<Api> as NamedService>::NAME,
-    <VolumeServiceServer<Api> as NamedService>::NAME,
-    <OperationServiceServer<Api> as NamedService>::NAME,
-    <ClusterKeyServiceServer<Api> as NamedService>::NAME,
-    <AgentServiceServer<Api> as NamedService>::NAME,
-];
 
 fn reflection<'b>() -> tonic_reflection::server::Builder<'b> {
     let described = tonic_reflection::server::Builder::configure()
