@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     InstanceId, NodeId, Resources, Revision, ServiceId, Timestamp,
+    omit_defaults::is_default,
     placement::DeviceShare,
     service::{Generation, Protocol},
 };
@@ -82,7 +83,7 @@ pub struct ReportedRestarts {
     pub not_before: Timestamp,
     /// Attempts that were interrupted because the machine or the container engine was shut down, or because a user
     /// stopped the container outside Skein. They are not included in any of the counts above.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub interrupted: u32,
 }
 
@@ -388,11 +389,6 @@ impl ReportedRestarts {
     pub const fn all(&self) -> u32 {
         self.total.saturating_add(self.interrupted)
     }
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-const fn is_zero(count: &u32) -> bool {
-    *count == 0
 }
 
 impl ObservedState {

@@ -31,11 +31,6 @@ pub struct LogsConfig {
 
 impl LogsConfig {
     #[must_use]
-    pub fn is_unset(&self) -> bool {
-        *self == Self::default()
-    }
-
-    #[must_use]
     pub fn keep(self) -> Duration {
         self.keep.unwrap_or(DEFAULT_KEEP)
     }

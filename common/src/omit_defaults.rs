@@ -28,8 +28,14 @@ pub fn without_defaults<T>(encode: impl FnOnce() -> T) -> T {
     encode()
 }
 
-/// The condition for `skip_serializing_if`.
+/// The condition for `skip_serializing_if` of a field that is never stored with its default.
+#[must_use]
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// The condition for `skip_serializing_if` of a field that only log entries omit.
 #[must_use]
 pub fn is_left_out<T: Default + PartialEq>(value: &T) -> bool {
-    OMITS_DEFAULTS.get() && *value == T::default()
+    OMITS_DEFAULTS.get() && is_default(value)
 }

@@ -47,9 +47,4 @@ impl InstanceNetwork {
             Self::HostPorts | Self::Host => None,
         }
     }
-
-    #[must_use]
-    pub const fn is_host_ports(&self) -> bool {
-        matches!(self, Self::HostPorts)
-    }
 }

@@ -99,7 +99,11 @@ pub use self::update::{
     UpdateOrder, UpdatePolicy,
 };
 pub use crate::placement::PlacementPolicy;
-use crate::{Resources, config::ConfigMount, omit_defaults::is_left_out};
+use crate::{
+    Resources,
+    config::ConfigMount,
+    omit_defaults::{is_default, is_left_out},
+};
 pub use zero_replicas::ZeroCause;
 
 /// Time from SIGTERM to SIGKILL when the spec sets none (the default of Docker and Swarm).
@@ -187,7 +191,7 @@ pub struct ServiceSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizing: Option<Box<SizingPolicy>>,
     /// Changing it does not restart instances.
-    #[serde(default, skip_serializing_if = "ServiceAvailability::is_standard")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub availability: ServiceAvailability,
 }
 
@@ -396,7 +400,7 @@ pub struct ResourceRequirements {
 }
 
 /// When the agent restarts an instance on the same node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RestartPolicy {
     pub condition: RestartCondition,
     /// Delay before each restart. It stays the same unless `max_delay` is set. `None` = no delay before the first
@@ -422,29 +426,15 @@ pub struct RestartPolicy {
     pub unhealthy_after: Option<Duration>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum RestartCondition {
     /// Always, whatever the exit code.
+    #[default]
     Any,
     /// When the exit code is not 0, or the process was killed or unhealthy.
     OnFailure,
     /// Never.
     None,
-}
-
-impl Default for RestartPolicy {
-    fn default() -> Self {
-        Self {
-            condition: RestartCondition::Any,
-            delay: None,
-            max_attempts: None,
-            window: Duration::ZERO,
-            max_delay: None,
-            reset_after: None,
-            only_servers: false,
-            unhealthy_after: None,
-        }
-    }
 }
 
 /// A container port that can be reached from outside the container.

@@ -40,11 +40,6 @@ impl AcmeConfig {
     pub const DEFAULT_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
     #[must_use]
-    pub fn is_unset(&self) -> bool {
-        *self == Self::default()
-    }
-
-    #[must_use]
     pub fn agrees(&self) -> bool {
         self.agree == Some(true)
     }
@@ -102,11 +97,6 @@ impl AcmeConfig {
 }
 
 impl ConsoleConfig {
-    #[must_use]
-    pub fn is_unset(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// The host, if the cluster obtains its certificate.
     #[must_use]
     pub fn acme_host(&self) -> Option<&str> {

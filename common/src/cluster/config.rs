@@ -19,6 +19,7 @@ use crate::{
     logs::{LogsConfig, check_retention},
     monitoring::{SamplingMode, SamplingSettings, check_interval},
     network::split_authority,
+    omit_defaults::is_default,
     placement::{MAX_PRIORITY, PlacementStrategy},
     pool::PoolsConfig,
 };
@@ -35,7 +36,7 @@ const MAX_WEIGHT: ScoreWeight = ScoreWeight(1_000_000_000_000_000_000);
 #[serde(default)]
 pub struct ClusterConfig {
     pub scheduling: SchedulingConfig,
-    #[serde(skip_serializing_if = "SizingConfig::is_unset")]
+    #[serde(skip_serializing_if = "is_default")]
     pub sizing: SizingConfig,
     /// Whether specs keep their [`HostAccess`](crate::service::HostAccess).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -48,19 +49,19 @@ pub struct ClusterConfig {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub public_addresses: Vec<String>,
     pub networking: NetworkingConfig,
-    #[serde(skip_serializing_if = "PoolsConfig::is_unset")]
+    #[serde(skip_serializing_if = "is_default")]
     pub pools: PoolsConfig,
-    #[serde(skip_serializing_if = "MaintenanceConfig::is_unset")]
+    #[serde(skip_serializing_if = "is_default")]
     pub maintenance: MaintenanceConfig,
     pub monitoring: MonitoringConfig,
-    #[serde(skip_serializing_if = "LogsConfig::is_unset")]
+    #[serde(skip_serializing_if = "is_default")]
     pub logs: LogsConfig,
-    #[serde(skip_serializing_if = "AcmeConfig::is_unset")]
+    #[serde(skip_serializing_if = "is_default")]
     pub acme: AcmeConfig,
-    #[serde(skip_serializing_if = "ConsoleConfig::is_unset")]
+    #[serde(skip_serializing_if = "is_default")]
     pub console: ConsoleConfig,
     pub volume_backups: VolumeBackupConfig,
-    #[serde(skip_serializing_if = "EntryPointConfig::is_unset")]
+    #[serde(skip_serializing_if = "is_default")]
     pub entry_point: EntryPointConfig,
 }
 

@@ -32,11 +32,6 @@ pub struct EntryPointConfig {
 }
 
 impl EntryPointConfig {
-    #[must_use]
-    pub fn is_unset(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// How long visitors may keep using an address that has been withdrawn. Nobody caches where a floating address is.
     #[must_use]
     pub fn ttl(&self) -> Duration {

@@ -28,11 +28,6 @@ pub struct MaintenanceConfig {
 
 impl MaintenanceConfig {
     #[must_use]
-    pub fn is_unset(&self) -> bool {
-        *self == Self::default()
-    }
-
-    #[must_use]
     pub fn settle_time(&self) -> Duration {
         self.settle_time.unwrap_or(Duration::from_mins(1))
     }

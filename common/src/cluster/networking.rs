@@ -54,7 +54,7 @@ impl NetworkingConfig {
     /// 172.17.0.0/16), Swarm (from the start of 10.0.0.0/8) and Kubernetes (10.96.0.0/12) start elsewhere.
     /// 100.64.0.0/10 is not an option: it is reserved for carriers, and some VPNs drop packets from that range if they
     /// come from outside the VPN.
-    pub const DEFAULT_SERVICE_ADDRESSES: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 254, 0, 0), 16);
+    pub const DEFAULT_SERVICE_ADDRESSES: Ipv4Network = Ipv4Network::cut(Ipv4Addr::new(10, 254, 0, 0), 16);
     /// The lowest leaves instances the 576 bytes that IPv4 hosts must accept.
     pub const MTUS: RangeInclusive<u16> = 656..=9_000;
 
@@ -66,8 +66,7 @@ impl NetworkingConfig {
 
     #[must_use]
     pub fn service_addresses(&self) -> Ipv4Network {
-        let (base, prefix) = Self::DEFAULT_SERVICE_ADDRESSES;
-        self.service_addresses.unwrap_or_else(|| Ipv4Network::cut(base, prefix))
+        self.service_addresses.unwrap_or(Self::DEFAULT_SERVICE_ADDRESSES)
     }
 
     #[must_use]

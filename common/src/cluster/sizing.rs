@@ -11,11 +11,6 @@ pub struct SizingConfig {
 }
 
 impl SizingConfig {
-    #[must_use]
-    pub fn is_unset(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Whether measured load guides placement, moves instances and adds nodes.
     #[must_use]
     pub fn enabled(self) -> bool {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{DesiredState, PortBinding, ReadinessCounter, ReportedRestarts};
 use crate::{
     InstanceId, ServiceId,
+    omit_defaults::is_default,
     placement::DeviceShare,
     routed::InstanceNetwork,
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
@@ -38,7 +39,7 @@ pub struct Assignment {
     pub resizable: bool,
     pub restart: RestartPolicy,
     pub ports: Vec<PortBinding>,
-    #[serde(default, skip_serializing_if = "InstanceNetwork::is_host_ports")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub network: InstanceNetwork,
     /// Other containers reach the service by name, also on the ports that its image exposes.
     #[serde(default)]

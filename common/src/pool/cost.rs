@@ -19,13 +19,6 @@ pub struct PoolsConfig {
     pub max_hourly_cost: Option<HourlyCost>,
 }
 
-impl PoolsConfig {
-    #[must_use]
-    pub fn is_unset(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 impl HourlyCost {
     #[must_use]
     pub fn times(self, machines: u32) -> Self {

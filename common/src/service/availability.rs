@@ -17,11 +17,6 @@ pub enum ServiceAvailability {
 }
 
 impl ServiceAvailability {
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-    pub(super) const fn is_standard(&self) -> bool {
-        matches!(self, Self::Standard)
-    }
-
     /// The order of an update or a rollback for which the user has not chosen one.
     #[must_use]
     pub const fn default_order(self) -> UpdateOrder {

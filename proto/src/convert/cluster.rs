@@ -11,10 +11,10 @@ use skein_common::{
 };
 
 use super::{
-    duration_from_wire, duration_to_wire,
+    duration_from_wire,
     field_reader::{self, FieldReader},
     maintenance,
-    mirrored::WireEnum,
+    mirrored::{WireEnum, unless_default},
     networking,
 };
 use crate::v1;
@@ -124,59 +124,49 @@ fn rebalance(found: &mut Violations, wire: &v1::RebalanceConfig) -> RebalanceCon
 
 impl From<&ClusterConfig> for v1::ClusterConfig {
     fn from(config: &ClusterConfig) -> Self {
-        let scheduling = &config.scheduling;
-        let text = |weight: Option<ScoreWeight>| weight.map(|weight| weight.to_string()).unwrap_or_default();
-        let weights = scheduling.weights;
-        let rebalance = scheduling.rebalance;
-        let scheduling = v1::SchedulingConfig {
-            strategy: scheduling.strategy.map_or(0, WireEnum::number),
-            weights: (weights != ScoreWeights::default()).then(|| v1::ScoreWeights {
-                priority: text(weights.priority),
-                resources: text(weights.resources),
-                constraints: text(weights.constraints),
-                utilisation: text(weights.utilisation),
-            }),
-            preemption_gap: scheduling.preemption_gap.map(u32::from),
-            rebalance: (rebalance != RebalanceConfig::default()).then(|| rebalance.into()),
-        };
-        let networking = v1::NetworkingConfig::from(&config.networking);
-        let monitoring = config.monitoring;
-        let monitoring = (monitoring != MonitoringConfig::default()).then(|| v1::MonitoringConfig {
-            interval: monitoring.interval.map(duration_to_wire),
-            keep: monitoring.keep.map(duration_to_wire),
-            agent_port: monitoring.agent_port.map(u32::from),
-            sampling: monitoring.sampling.map_or(0, WireEnum::number),
-        });
-        let backups = &config.volume_backups;
-        let volume_backups =
-            (*backups != VolumeBackupConfig::default()).then(|| v1::VolumeBackupConfig::from(backups));
-        let containers = config.allow_host_access.then_some(v1::ContainersConfig { host_access: Some(true) });
-        let public_addresses = config.public_addresses.clone();
-        let api = (!public_addresses.is_empty()).then_some(v1::ApiConfig { public_addresses });
-        let acme = (!config.acme.is_unset()).then(|| (&config.acme).into());
-        let console = (!config.console.is_unset()).then(|| (&config.console).into());
+        let (public_addresses, limit) = (config.public_addresses.clone(), config.pools.max_hourly_cost);
         Self {
-            scheduling: Some(scheduling),
-            api,
-            logs: (!config.logs.is_unset()).then(|| config.logs.into()),
-            sizing: (!config.sizing.is_unset()).then(|| (&config.sizing).into()),
-            containers,
+            scheduling: Some((&config.scheduling).into()),
+            api: (!public_addresses.is_empty()).then_some(v1::ApiConfig { public_addresses }),
+            logs: unless_default(&config.logs),
+            sizing: unless_default(&config.sizing),
+            containers: config.allow_host_access.then_some(v1::ContainersConfig { host_access: Some(true) }),
             compose: config
                 .fail_on_unhealthy_dependency
                 .map(|fails| v1::ComposeConfig { fail_on_unhealthy_dependency: Some(fails) }),
-            networking: Some(networking),
-            pools: config
-                .pools
-                .max_hourly_cost
-                .map(|limit| v1::PoolsConfig { max_hourly_cost: limit.to_string() }),
+            networking: Some((&config.networking).into()),
+            pools: limit.map(|limit| v1::PoolsConfig { max_hourly_cost: limit.to_string() }),
             traffic: maintenance::traffic_to_wire(&config.maintenance),
             maintenance: maintenance::config_to_wire(&config.maintenance),
-            monitoring,
-            acme,
-            console,
-            volume_backups,
-            entry_point: (!config.entry_point.is_unset()).then(|| (&config.entry_point).into()),
+            monitoring: unless_default(&config.monitoring),
+            acme: unless_default(&config.acme),
+            console: unless_default(&config.console),
+            volume_backups: unless_default(&config.volume_backups),
+            entry_point: unless_default(&config.entry_point),
         }
+    }
+}
+
+outgoing! {
+    SchedulingConfig => v1::SchedulingConfig { preemption_gap }
+    to_wire(config) {
+        strategy: config.strategy.map_or(0, WireEnum::number),
+        weights: unless_default(&config.weights),
+        rebalance: unless_default(&config.rebalance),
+    }
+}
+
+outgoing! {
+    MonitoringConfig => v1::MonitoringConfig { interval, keep, agent_port }
+    to_wire(config) { sampling: config.sampling.map_or(0, WireEnum::number) }
+}
+
+impl From<&ScoreWeights> for v1::ScoreWeights {
+    fn from(own: &ScoreWeights) -> Self {
+        let [priority, resources, constraints, utilisation] =
+            [own.priority, own.resources, own.constraints, own.utilisation]
+                .map(|weight| weight.map(|weight| weight.to_string()).unwrap_or_default());
+        Self { priority, resources, constraints, utilisation }
     }
 }
 

@@ -48,6 +48,11 @@ pub(super) fn checked<T: Field<W>, W>(name: &'static str, wire: W) -> Result<T, 
     T::from_wire(name, wire).map_err(Into::into)
 }
 
+/// The message for a part that is omitted while it has its default value.
+pub(super) fn unless_default<'a, T: Default + PartialEq, W: From<&'a T>>(value: &'a T) -> Option<W> {
+    (*value != T::default()).then(|| W::from(value))
+}
+
 impl From<Infallible> for InvalidMessage {
     fn from(never: Infallible) -> Self {
         match never {}
