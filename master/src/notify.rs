@@ -12,7 +12,7 @@ mod program;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use skein_common::{
     Timestamp,
     access::credential::redact_url,
@@ -128,7 +128,9 @@ impl Notifier {
                     let call = post(&url, headers, JSON, body.clone());
                     async move { send(&url, call).await }
                 });
-                any(futures_util::future::join_all(calls).await)
+                // One is enough, because the members of an Alertmanager cluster inform each other.
+                let told = join_all(calls).await;
+                if told.iter().any(Result::is_ok) { Ok(()) } else { told.into_iter().collect() }
             }
             ReceiverKind::Email(target) => Ok(email::send(target, &self.credentials, notice, now).await?),
             ReceiverKind::Exec { command } => {
@@ -145,18 +147,6 @@ async fn send(url: &str, call: HttpCall) -> Result<(), NotifyError> {
         Ok(_) | Err(HttpError::TooLong { .. } | HttpError::BrokenOff { .. }) => Ok(()),
         Err(source) => Err(NotifyError::Http { url: redact_url(url), source }),
     }
-}
-
-/// Succeeds if one Alertmanager was reached, because the members of an Alertmanager cluster inform each other.
-fn any(told: Vec<Result<(), NotifyError>>) -> Result<(), NotifyError> {
-    let mut failed = None;
-    for one in told {
-        match one {
-            Ok(()) => return Ok(()),
-            Err(error) => failed = failed.or(Some(error)),
-        }
-    }
-    failed.map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

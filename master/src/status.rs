@@ -234,7 +234,7 @@ impl ErrorParts {
     }
 
     fn with(mut self, key: &str, value: impl ToString) -> Self {
-        self.metadata.insert(key.to_owned(), cut(&value.to_string(), MAX_TEXT_BYTES).to_owned());
+        self.metadata.insert(key.to_owned(), cut(&value.to_string(), MAX_METADATA_BYTES).to_owned());
         self
     }
 
@@ -245,11 +245,6 @@ impl ErrorParts {
 
     fn violations(mut self, found: &[skein_common::FieldViolation]) -> Self {
         self.violations = found.to_vec();
-        self
-    }
-
-    fn precondition(mut self, precondition: Precondition) -> Self {
-        self.precondition = Some(precondition);
         self
     }
 
@@ -274,10 +269,7 @@ impl ErrorParts {
 
     fn status(&self, message: &str, shown: usize) -> Status {
         let mut details = ErrorDetails::new();
-        let metadata = self.metadata.iter().map(|(key, value)| (key.clone(), cut(value, MAX_METADATA_BYTES)));
-        let metadata: HashMap<String, String> =
-            metadata.map(|(key, value)| (key, value.to_owned())).collect();
-        details.set_error_info(self.reason, DOMAIN, metadata);
+        details.set_error_info(self.reason, DOMAIN, self.metadata.clone());
         if let Some(wait) = self.retry_after {
             details.set_retry_info(Some(wait));
         }
@@ -393,6 +385,10 @@ fn unmet(reason: &'static str) -> ErrorParts {
     ErrorParts::new(Code::FailedPrecondition, reason)
 }
 
+fn failed(precondition: Precondition) -> ErrorParts {
+    ErrorParts { precondition: Some(precondition), ..unmet("FAILED_PRECONDITION") }
+}
+
 fn no_leader() -> ErrorParts {
     ErrorParts::new(Code::Unavailable, "NO_LEADER").retry_after(ELECTION_WAIT)
 }
@@ -420,9 +416,7 @@ fn rejected(rejection: &Rejection) -> ErrorParts {
                 description: "was already used with a different request body; use a new ID for each write"
                     .to_owned(),
             }]),
-        Rejection::FailedPrecondition { precondition, .. } => {
-            unmet("FAILED_PRECONDITION").precondition(*precondition)
-        }
+        Rejection::FailedPrecondition { precondition, .. } => failed(*precondition),
         Rejection::Invalid { violations } => {
             ErrorParts::new(Code::InvalidArgument, "INVALID_FIELDS").violations(violations)
         }
@@ -454,7 +448,7 @@ fn not_read(error: &ReadError) -> ErrorParts {
 fn not_a_member(error: &MembershipError) -> ErrorParts {
     match error {
         MembershipError::NoLeader => no_leader(),
-        MembershipError::Refused(_) => unmet("FAILED_PRECONDITION").precondition(Precondition::Other),
+        MembershipError::Refused(_) => failed(Precondition::Other),
         MembershipError::Unknown(_) => outcome_unknown(),
     }
 }

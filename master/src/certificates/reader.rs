@@ -27,7 +27,7 @@ impl CertificateReader<'_> {
         }
     }
 
-    pub(super) fn content(self, ConfigRef { config: name, id }: &ConfigRef) -> Option<ConfigBytes> {
+    pub(crate) fn content(self, ConfigRef { config: name, id }: &ConfigRef) -> Option<ConfigBytes> {
         if let Some(config) = self.state.config((*id)?) {
             return Some(config.spec.content.clone());
         }

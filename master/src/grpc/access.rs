@@ -105,13 +105,8 @@ impl Api {
         let mut missing = Vec::new();
         for member in self.store.status().members.into_iter().filter(|member| member.name != own) {
             let endpoint = Endpoint::from_shared(format!("http://{}", member.cluster_address));
-            let has_key = match endpoint {
-                Ok(endpoint) => {
-                    matches!(timeout(ANSWER_WITHIN, trust.connect(&endpoint)).await, Ok(Ok(_)))
-                }
-                Err(_) => false,
-            };
-            if !has_key {
+            let connecting = async { trust.connect(&endpoint.ok()?).await.ok() };
+            if !matches!(timeout(ANSWER_WITHIN, connecting).await, Ok(Some(_))) {
                 missing.push(member.name);
             }
         }
@@ -253,15 +248,11 @@ fn without_key(state: &ClusterState) -> Vec<String> {
 
 /// Parses a token, and checks that it has the given purpose.
 pub(super) fn token(text: &str, purpose: TokenPurpose) -> Result<TokenText, Violations> {
-    let mut found = Violations::default();
     match text.parse::<TokenText>() {
-        Ok(token) if token.purpose == purpose => return Ok(token),
-        Ok(_) => {
-            found.add("token", "wrong token type: the prefix indicates a token's purpose");
-        }
-        Err(error) => found.add("token", error.to_string()),
+        Ok(token) if token.purpose == purpose => Ok(token),
+        Ok(_) => Err(Violations::of("token", "wrong token type: the prefix indicates a token's purpose")),
+        Err(error) => Err(Violations::of("token", error.to_string())),
     }
-    Err(found)
 }
 
 type DecodedTokenRequest = (TokenPurpose, TokenKind, String, Option<Duration>);
@@ -279,26 +270,19 @@ fn decode(request: CreateTokenRequest) -> Result<DecodedTokenRequest, Violations
         found.add("user", "is required");
     }
     let uses_left = (uses > 0).then_some(uses);
-    let wanted = match kind {
-        v1::TokenKind::Login => {
-            Some((TokenPurpose::Login, TokenKind::Login { user }, valid_for.or(Some(DAY))))
+    let (purpose, kind, usual) = match kind {
+        v1::TokenKind::Login => (TokenPurpose::Login, TokenKind::Login { user }, Some(DAY)),
+        v1::TokenKind::Api => (TokenPurpose::Api, TokenKind::Api { user }, None),
+        v1::TokenKind::Node => {
+            (TokenPurpose::Join, TokenKind::Node { uses_left, name: node_name }, Some(DAY))
         }
-        v1::TokenKind::Api => Some((TokenPurpose::Api, TokenKind::Api { user }, valid_for)),
-        v1::TokenKind::Node => Some((
-            TokenPurpose::Join,
-            TokenKind::Node { uses_left, name: node_name },
-            valid_for.or(Some(DAY)),
-        )),
-        v1::TokenKind::Master => {
-            Some((TokenPurpose::Join, TokenKind::Master, valid_for.or(Some(Duration::from_hours(1)))))
+        v1::TokenKind::Master => (TokenPurpose::Join, TokenKind::Master, Some(Duration::from_hours(1))),
+        v1::TokenKind::Unspecified => {
+            found.add("kind", "is required");
+            return Err(found);
         }
-        v1::TokenKind::Unspecified => None,
     };
-    let Some((purpose, kind, valid_for)) = wanted else {
-        found.add("kind", "is required");
-        return Err(found);
-    };
-    found.into_result((purpose, kind, note, valid_for))
+    found.into_result((purpose, kind, note, valid_for.or(usual)))
 }
 
 pub(super) fn stored(
@@ -348,20 +332,13 @@ fn find(state: &ClusterState, text: &str) -> Result<Digest, Violations> {
     if let Ok(token) = text.parse::<TokenText>() {
         return Ok(token.digest());
     }
-    let mut found = Violations::default();
-    let mut matching = state
-        .access()
-        .tokens
-        .keys()
-        .filter(|known| text.len() >= SHORTEST_ID && known.to_string().starts_with(text));
-    match (matching.next(), matching.next()) {
+    let digests = state.access().tokens.keys();
+    let mut matching =
+        digests.filter(|known| text.len() >= SHORTEST_ID && known.to_string().starts_with(text));
+    let problem = match (matching.next(), matching.next()) {
         (Some(one), None) => return Ok(*one),
-        (Some(_), Some(_)) => {
-            found.add("token", format!("multiple tokens start with {text}: specify a longer prefix"));
-        }
-        (None, _) => {
-            found.add("token", format!("token {text:?} not found; run skein token ls to list tokens"));
-        }
-    }
-    Err(found)
+        (Some(_), Some(_)) => format!("multiple tokens start with {text}: specify a longer prefix"),
+        (None, _) => format!("token {text:?} not found; run skein token ls to list tokens"),
+    };
+    Err(Violations::of("token", problem))
 }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use skein_common::{
-    ConfigId,
-    config::ConfigBytes,
+    config::{ConfigBytes, ConfigRef},
     image::{login_secret, registry},
     service::Route,
 };
@@ -64,19 +63,11 @@ impl AgentService for Api {
         self.store.wait_for_successor().await;
         match self.leader.services().await {
             Some(leader) => {
-                self.confirm_key(request.extensions().get::<Peer>());
-                let source = request
-                    .extensions()
-                    .get::<Peer>()
-                    .and_then(|peer| peer.address)
-                    .map(|at| at.ip().to_canonical());
-                sessions::start(
-                    leader.sessions.clone(),
-                    request.into_inner(),
-                    outbox,
-                    current_call::node(),
-                    source,
-                );
+                let peer = request.extensions().get::<Peer>();
+                self.confirm_key(peer);
+                let source = peer.and_then(|peer| peer.address).map(|at| at.ip().to_canonical());
+                let node = current_call::node();
+                sessions::start(leader.sessions.clone(), request.into_inner(), outbox, node, source);
             }
             None => {
                 let redirect = sessions::redirect(&self.store);
@@ -192,27 +183,28 @@ impl AgentService for Api {
 /// serves. All other requests are denied.
 fn config_of(state: &ClusterState, security: &Security, request: &FetchConfigRequest) -> Option<ConfigBytes> {
     let (node, id) = (request.node_id.parse().ok()?, request.config_id.parse().ok()?);
+    let reader = CertificateReader { state, security };
     if request.instance_id.is_empty() {
         state.node(node)?;
         let mut configs = state.services().flat_map(|service| &service.spec.routes).flat_map(Route::configs);
         let Some(named) = configs.find(|config| config.id == Some(id)) else {
-            return CertificateReader { state, security }.automatic_of_route(id).or_else(|| {
+            return reader.automatic_of_route(id).or_else(|| {
                 // A route keeps the users of an earlier version while that still runs.
                 let routed = state.services().filter(|one| {
                     !one.spec.routes.is_empty() || state.handovers_from(one.id).next().is_some()
                 });
                 let routes = routed.filter_map(|one| state.endpoints_of(one.id)).flat_map(|one| one.routes);
                 let mut lists = routes.filter_map(|route| route.rules.users().cloned());
-                content(state, security, &lists.find(|list| list.id == Some(id))?.config, id)
+                reader.content(&lists.find(|list| list.id == Some(id))?)
             });
         };
-        return content(state, security, &named.config, id);
+        return reader.content(named);
     }
     let instance = state.instance(request.instance_id.parse().ok()?)?;
     let spec = state.spec_of(instance).filter(|_| instance.node == Some(node))?;
     let mut mounts = spec.container.configs.iter();
     let mount = mounts.find(|mount| mount.id == Some(id) && mount.template == request.template)?;
-    let content = content(state, security, &mount.config, id)?;
+    let content = reader.content(&ConfigRef { config: mount.config.clone(), id: Some(id) })?;
     match std::str::from_utf8(&content) {
         Ok(text) if request.template => Some(state.names_of(instance)?.fill(text).into_bytes().into()),
         _ => Some(content),
@@ -227,14 +219,6 @@ fn login_of(state: &ClusterState, security: &Security, request: &FetchConfigRequ
     let name = login_secret(registry(image));
     let newest = state.access().secrets.get(&name)?.newest()?;
     security.open(&name, &newest.sealed).map(ConfigBytes::from)
-}
-
-/// The content of a config, or of one version of a secret.
-fn content(state: &ClusterState, security: &Security, name: &str, id: ConfigId) -> Option<ConfigBytes> {
-    if let Some(config) = state.config(id) {
-        return Some(config.spec.content.clone());
-    }
-    security.open(name, &state.secret_version(name, id)?.sealed).map(ConfigBytes::from)
 }
 
 /// Rejects a node that claims another node's ID. Without a cluster key, nodes have no keys and are not checked.

@@ -15,10 +15,9 @@ use skein_common::{
 };
 use skein_master_autoscaler::{
     ByMetric, Decision, DecisionInput, Forecaster, InstanceReading, InstanceSample, PredictedDemand,
-    RawRecommendation, ReplicaProposal, SampleState, ScalingHistory, ServiceReading, Signals, decide,
-    forecast_target,
+    RawRecommendation, SampleState, ScalingHistory, ServiceReading, Signals, decide, forecast_target,
 };
-use skein_master_state::scaling::scaling_decision::{Burst, ProposalSource, ReplicaChange, ScalingReason};
+use skein_master_state::scaling::scaling_decision::{Burst, ReplicaChange, ScalingReason};
 use skein_os::clock;
 use skein_proto::{
     convert::{duration_from_wire, timestamp_from_wire, timestamp_to_wire},
@@ -381,48 +380,17 @@ fn response(
     decision: &Decision,
     foreseen: Option<&PredictedDemand>,
 ) -> EvaluateResponse {
+    let model = foreseen.map(|foreseen| (foreseen.model, foreseen.error_percent));
     EvaluateResponse {
         replicas: decision.replicas,
         reason: decision.reason.name().to_owned(),
         wish: decision.wish,
-        proposals: decision.proposals.iter().map(|one| proposal(one, foreseen)).collect(),
-        limits: decision
-            .limits
-            .iter()
-            .map(|limit| v1::AppliedLimit {
-                kind: limit.kind.name().to_owned(),
-                from: limit.from,
-                to: limit.to,
-            })
-            .collect(),
+        proposals: decision.proposals.iter().map(|one| scaling::proposal(one, model)).collect(),
+        limits: decision.limits.iter().map(scaling::limit).collect(),
         burst: decision
             .burst
             .map(|burst| v1::BurstState { seen: Some(timestamp_to_wire(burst.seen)), most: burst.most }),
         explanation: decision.to_string(),
         alternatives: decision.alternatives(policy),
-    }
-}
-
-fn proposal(proposal: &ReplicaProposal, foreseen: Option<&PredictedDemand>) -> v1::MetricProposal {
-    /// Exact below 2^53.
-    #[allow(clippy::cast_precision_loss)]
-    fn number(milli: u64) -> f64 {
-        milli as f64 / 1000.0
-    }
-    let forecast = proposal.source == ProposalSource::Forecast;
-    let foreseen = foreseen.filter(|_| forecast);
-    v1::MetricProposal {
-        metric: proposal.metric.to_string(),
-        forecast,
-        target: number(proposal.target_milli),
-        value: number(proposal.value_milli),
-        pressure: proposal.pressure,
-        unready: proposal.unready,
-        missing: proposal.missing,
-        replicas: proposal.replicas.ok(),
-        broken: proposal.replicas.err().map(|broken| broken.to_string()).unwrap_or_default(),
-        moves: proposal.moves,
-        model: foreseen.map(|foreseen| foreseen.model.to_owned()).unwrap_or_default(),
-        error_percent: foreseen.map(|foreseen| foreseen.error_percent).unwrap_or_default(),
     }
 }

@@ -10,7 +10,7 @@ use skein_common::{
     service::{AutoscaleMetric, AutoscalePolicy},
 };
 use skein_master_autoscaler::{
-    Autoscaler, Decision, LatestDecision, MinutePoint, forecast_target, history_metric,
+    Autoscaler, Decision, LatestDecision, MinutePoint, ReplicaProposal, forecast_target, history_metric,
 };
 use skein_master_state::{
     ClusterState, Rejection,
@@ -112,9 +112,8 @@ fn point(point: &MinutePoint) -> v1::AutoscalePoint {
 
 fn decision(service: &Service, record: &DecisionRecord) -> v1::AutoscaleDecision {
     let decision = Decision::from(record);
-    let limit = |limit: &skein_master_state::scaling::scaling_decision::ScalingLimitRecord| {
-        v1::AppliedLimit { kind: limit.kind.name().to_owned(), from: limit.from, to: limit.to }
-    };
+    let forecast = record.forecast.as_ref();
+    let model = forecast.map(|one| (one.model.as_str(), number(one.error_permille) * 100.0));
     v1::AutoscaleDecision {
         at: Some(timestamp_to_wire(record.at)),
         from: record.from,
@@ -122,13 +121,10 @@ fn decision(service: &Service, record: &DecisionRecord) -> v1::AutoscaleDecision
         ready: record.ready,
         wish: record.wish,
         reason: record.reason.name().to_owned(),
-        proposals: record.proposals.iter().map(|one| proposal(record, one)).collect(),
+        proposals: decision.proposals.iter().map(|one| proposal(one, model)).collect(),
         limits: record.limits.iter().map(limit).collect(),
         broken: record.broken,
-        horizon: record
-            .forecast
-            .as_ref()
-            .map(|forecast| duration_to_wire(Duration::from_millis(forecast.horizon_ms))),
+        horizon: forecast.map(|forecast| duration_to_wire(Duration::from_millis(forecast.horizon_ms))),
         explanation: decision.to_string(),
         alternatives: service
             .spec
@@ -139,22 +135,27 @@ fn decision(service: &Service, record: &DecisionRecord) -> v1::AutoscaleDecision
     }
 }
 
-fn proposal(record: &DecisionRecord, proposal: &ProposalRecord) -> v1::MetricProposal {
+pub fn limit(limit: &ScalingLimitRecord) -> v1::AppliedLimit {
+    v1::AppliedLimit { kind: limit.kind.name().to_owned(), from: limit.from, to: limit.to }
+}
+
+/// `model`: the name of the forecast's model, and its error in percent.
+pub fn proposal(proposal: &ReplicaProposal, model: Option<(&str, f64)>) -> v1::MetricProposal {
     let is_forecast = proposal.source == ProposalSource::Forecast;
-    let forecast = record.forecast.as_ref().filter(|_| is_forecast);
+    let (model, error_percent) = model.filter(|_| is_forecast).unwrap_or_default();
     v1::MetricProposal {
         metric: proposal.metric.to_string(),
         forecast: is_forecast,
         target: number(proposal.target_milli),
         value: number(proposal.value_milli),
-        pressure: number(proposal.pressure_permille),
+        pressure: proposal.pressure,
         unready: proposal.unready,
         missing: proposal.missing,
         replicas: proposal.replicas.ok(),
         broken: proposal.replicas.err().map(|broken| broken.to_string()).unwrap_or_default(),
         moves: proposal.moves,
-        model: forecast.map(|forecast| forecast.model.clone()).unwrap_or_default(),
-        error_percent: forecast.map(|forecast| number(forecast.error_permille) * 100.0).unwrap_or_default(),
+        model: model.to_owned(),
+        error_percent,
     }
 }
 

@@ -159,19 +159,13 @@ impl<T: Topic> Watch<T> {
         state: Option<Arc<ClusterState>>,
         mut feed: ChangeFeed,
     ) -> Option<CallError> {
-        let told = match state {
-            Some(state) => {
-                let visible = state.visible_to(&self.scope);
-                self.send_snapshot(&visible).await
+        let streamed = async {
+            if let Some(state) = state {
+                self.send_snapshot(&state.visible_to(&self.scope)).await?;
             }
-            None => Ok(()),
+            self.send_changes(&mut feed).await
         };
-        match told {
-            Ok(()) => {}
-            Err(NotQueued::Gone) => return None,
-            Err(NotQueued::Slow) => return Some(CallError::SlowConsumer { resume: self.told }),
-        }
-        match self.send_changes(&mut feed).await {
+        match streamed.await {
             Ok(FeedEnd::Closed) => Some(CallError::Stopping),
             // The watcher must start over with a snapshot.
             Ok(FeedEnd::Replaced) => {
