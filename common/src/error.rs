@@ -3,7 +3,7 @@
 //! Invariant: validation reports *all* violations in one pass, each with its protobuf field path
 //! (`spec.container.image`).
 
-use std::fmt;
+use std::{fmt, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,39 @@ impl Violations {
     /// Adds one violation.
     pub fn add(&mut self, field: impl Into<String>, description: impl Into<String>) {
         self.0.push(FieldViolation { field: field.into(), description: description.into() });
+    }
+
+    /// Adds one violation if `is_wrong`.
+    pub fn add_if(&mut self, is_wrong: bool, field: impl Into<String>, description: &str) {
+        if is_wrong {
+            self.add(field, description);
+        }
+    }
+
+    /// Adds a violation if the number is above `max`.
+    pub fn check_max<T: PartialOrd + fmt::Display>(&mut self, field: &str, value: T, max: T) {
+        if value > max {
+            self.add(field, format!("{value} exceeds the maximum of {max}"));
+        }
+    }
+
+    /// Adds a violation if the number or duration is outside the range.
+    pub fn check_range<T: PartialOrd + fmt::Debug>(
+        &mut self,
+        field: &str,
+        value: T,
+        range: RangeInclusive<T>,
+    ) {
+        if !range.contains(&value) {
+            self.add(field, format!("{value:?} is not between {:?} and {:?}", range.start(), range.end()));
+        }
+    }
+
+    /// Adds a violation if a list has more than `max` entries.
+    pub fn check_entries(&mut self, field: &str, count: usize, max: usize) {
+        if count > max {
+            self.add(field, format!("too many entries: {count} (the limit is {max})"));
+        }
     }
 
     /// Returns `value` when there are no violations.

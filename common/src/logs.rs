@@ -53,9 +53,7 @@ impl LogsConfig {
 }
 
 pub(crate) fn check_retention(field: &str, keep: Option<Duration>, found: &mut Violations) {
-    if keep > Some(MAX_RETENTION) {
-        found.add(field, "must be at most 400 days");
-    }
+    found.add_if(keep > Some(MAX_RETENTION), field, "must be at most 400 days");
 }
 
 /// The place after a line in an instance's log. It increases with every line, even if lines share a time or are out of

@@ -66,9 +66,7 @@ impl SamplingSettings {
 
 /// Reports an interval that is out of bounds.
 pub fn check_interval(field: &str, interval: Option<Duration>, found: &mut Violations) {
-    if let Some(interval) = interval.filter(|interval| !(MIN_INTERVAL..=MAX_INTERVAL).contains(interval)) {
-        found.add(field, format!("{interval:?} is not between {MIN_INTERVAL:?} and {MAX_INTERVAL:?}"));
-    }
+    found.check_range(field, interval.unwrap_or(DEFAULT_INTERVAL), MIN_INTERVAL..=MAX_INTERVAL);
 }
 
 named!(SamplingMode { Periodic: "periodic", Random: "random" });

@@ -53,12 +53,7 @@ impl AlertConfig {
     }
 
     fn check_receivers(&self, found: &mut Violations) {
-        if self.receivers.len() > MAX_RECEIVERS {
-            found.add(
-                "receivers",
-                format!("too many entries: {} (the limit is {MAX_RECEIVERS})", self.receivers.len()),
-            );
-        }
+        found.check_entries("receivers", self.receivers.len(), MAX_RECEIVERS);
         let mut names = BTreeSet::new();
         for (at, receiver) in self.receivers.iter().enumerate() {
             receiver.check(&format!("receivers[{at}]"), found);
@@ -229,9 +224,7 @@ impl InhibitionRule {
         for (name, matchers) in [("source", &self.source), ("target", &self.target)] {
             let field = format!("{field}.{name}");
             check_matchers(&field, matchers, found);
-            if matchers.is_empty() {
-                found.add(field, "at least one matcher is required");
-            }
+            found.add_if(matchers.is_empty(), field, "at least one matcher is required");
         }
         for (at, label) in self.equal.iter().enumerate().filter(|(_, label)| wrong_label(label)) {
             found.add(format!("{field}.equal[{at}]"), format!("{label:?} is not a valid label name"));
@@ -240,9 +233,7 @@ impl InhibitionRule {
 }
 
 fn check_labels(field: &str, labels: &LabelSet, found: &mut Violations) {
-    if labels.len() > MAX_LABELS {
-        found.add(field, format!("too many entries: {} (the limit is {MAX_LABELS})", labels.len()));
-    }
+    found.check_entries(field, labels.len(), MAX_LABELS);
     for (name, value) in labels {
         if wrong_label(name) || name.starts_with("__") {
             found.add(
@@ -257,9 +248,7 @@ fn check_labels(field: &str, labels: &LabelSet, found: &mut Violations) {
 }
 
 pub(super) fn check_matchers(field: &str, matchers: &[String], found: &mut Violations) {
-    if matchers.len() > MAX_LABELS {
-        found.add(field, format!("too many entries: {} (the limit is {MAX_LABELS})", matchers.len()));
-    }
+    found.check_entries(field, matchers.len(), MAX_LABELS);
     for (at, text) in matchers.iter().enumerate() {
         if let Err(why) = matcher(text) {
             found.add(format!("{field}[{at}]"), why);

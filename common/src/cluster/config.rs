@@ -286,15 +286,13 @@ impl ClusterConfig {
         }
         let weights = &scheduling.weights;
         for (name, weight) in [
-            ("priority", weights.priority),
-            ("resources", weights.resources),
-            ("constraints", weights.constraints),
-            ("utilisation", weights.utilisation),
+            ("priority", weights.priority()),
+            ("resources", weights.resources()),
+            ("constraints", weights.constraints()),
+            ("utilisation", weights.utilisation()),
         ] {
-            if let Some(weight) = weight.filter(|weight| *weight > MAX_WEIGHT) {
-                let field = format!("config.scheduling.weights.{name}");
-                found.add(field, format!("{weight} exceeds the maximum of {MAX_WEIGHT}"));
-            }
+            let field = format!("config.scheduling.weights.{name}");
+            found.check_max(&field, weight, MAX_WEIGHT);
         }
         scheduling.rebalance.check(&mut found);
         self.networking.check(&mut found);
@@ -343,10 +341,7 @@ impl RebalanceConfig {
             found.add(field("interval"), text);
         }
         // Without a minimum gain the rebalancing would never end.
-        if let Some(gain) = self.min_gain_percent.filter(|gain| !(1..=MAX_MIN_GAIN_PERCENT).contains(gain)) {
-            let text = format!("{gain} is not between 1 and {MAX_MIN_GAIN_PERCENT}");
-            found.add(field("min_gain_percent"), text);
-        }
+        found.check_range(&field("min_gain_percent"), self.min_gain_percent(), 1..=MAX_MIN_GAIN_PERCENT);
         if self.max_moves == Some(0) {
             found.add(
                 field("max_moves"),

@@ -11,12 +11,7 @@ const MAX_WEIGHT: u8 = 100;
 impl PlacementPolicy {
     /// Adds all violations.
     pub fn check(&self, found: &mut Violations) {
-        if self.priority > MAX_PRIORITY {
-            found.add(
-                "spec.placement.priority",
-                format!("{} exceeds the maximum of {MAX_PRIORITY}", self.priority),
-            );
-        }
+        found.check_max("spec.placement.priority", self.priority, MAX_PRIORITY);
         if self.max_replicas_per_node == Some(0) {
             found.add("spec.placement.max_replicas_per_node", "must be at least 1");
         }
@@ -28,12 +23,7 @@ impl PlacementPolicy {
             ("generic", self.generic.len()),
             ("tolerations", self.tolerations.len()),
         ] {
-            if count > MAX_RULES {
-                found.add(
-                    format!("spec.placement.{name}"),
-                    format!("too many entries: {count} (the limit is {MAX_RULES})"),
-                );
-            }
+            found.check_entries(&format!("spec.placement.{name}"), count, MAX_RULES);
         }
         self.check_rules(found);
         self.check_generic(found);
@@ -43,18 +33,14 @@ impl PlacementPolicy {
         let mut keys = BTreeSet::new();
         for (position, spread) in self.spread.iter().enumerate() {
             let field = |name: &str| format!("spec.placement.spread[{position}].{name}");
-            if spread.max_skew == 0 {
-                found.add(field("max_skew"), "must be at least 1");
-            }
+            found.add_if(spread.max_skew == 0, field("max_skew"), "must be at least 1");
             if !keys.insert(&spread.key) {
                 found.add(field("key"), format!("{} is used in two spread rules", spread.key));
             }
         }
         for (position, affinity) in self.affinities.iter().enumerate() {
             let field = |name: &str| format!("spec.placement.affinities[{position}].{name}");
-            if affinity.service.is_empty() {
-                found.add(field("service"), "a service name is required");
-            }
+            found.add_if(affinity.service.is_empty(), field("service"), "a service name is required");
             if affinity.weight.is_some_and(|weight| weight == 0 || weight > MAX_WEIGHT) {
                 found.add(
                     field("weight"),
@@ -78,9 +64,7 @@ impl PlacementPolicy {
             } else if !names.insert(request.name.as_str()) {
                 found.add(field("name"), format!("{} is requested twice", request.name));
             }
-            if request.count == 0 {
-                found.add(field("count"), "must be at least 1");
-            }
+            found.add_if(request.count == 0, field("count"), "must be at least 1");
             if request.millis == 0 || request.millis > WHOLE_MILLIS {
                 found.add(
                     field("millis"),

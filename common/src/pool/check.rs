@@ -31,19 +31,12 @@ impl PoolSpec {
         }
         self.template.check(&self.provider, &mut found);
         self.pace.check(&mut found);
-        if self.cost_milli > MAX_COST_MILLI {
-            found.add(
-                "spec.cost_milli",
-                format!("{} exceeds the maximum of {MAX_COST_MILLI}", self.cost_milli),
-            );
-        }
+        found.check_max("spec.cost_milli", self.cost_milli, MAX_COST_MILLI);
         found
     }
 
     fn check_sizes(&self, found: &mut Violations) {
-        if self.max == 0 || self.max > MAX_POOL_NODES {
-            found.add("spec.max", format!("{} is not between 1 and {MAX_POOL_NODES}", self.max));
-        }
+        found.check_range("spec.max", self.max, 1..=MAX_POOL_NODES);
         if self.min > self.max {
             found.add("spec.min", format!("{} is greater than max ({})", self.min, self.max));
         }
@@ -217,9 +210,7 @@ impl PoolPace {
                 found.add(format!("spec.pace.{name}"), text);
             }
         }
-        if let Some(percent) = self.headroom_percent.filter(|percent| *percent > 99) {
-            found.add("spec.pace.headroom_percent", format!("{percent} is not between 0 and 99"));
-        }
+        found.check_range("spec.pace.headroom_percent", self.headroom_percent(), 0..=99);
     }
 }
 

@@ -47,12 +47,7 @@ impl ServiceSpec {
 }
 
 pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
-    if spec.depends_on.len() > MAX_DEPENDENCIES {
-        found.add(
-            "spec.depends_on",
-            format!("too many entries: {} (the limit is {MAX_DEPENDENCIES})", spec.depends_on.len()),
-        );
-    }
+    found.check_entries("spec.depends_on", spec.depends_on.len(), MAX_DEPENDENCIES);
     let mut seen = BTreeSet::new();
     for (position, dependency) in spec.depends_on.iter().enumerate() {
         let field = || format!("spec.depends_on[{position}].service");

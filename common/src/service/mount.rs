@@ -124,9 +124,7 @@ impl MountOptions {
         }) {
             found.add(format!("{field}.files"), "must be empty, or a reference that PushImage returned");
         }
-        if misplaced {
-            found.add(field, "an option for a different mount type is set");
-        }
+        found.add_if(misplaced, field, "an option for a different mount type is set");
         if of_bind && !PROPAGATIONS.contains(&self.propagation.as_str()) {
             let known = PROPAGATIONS.join(", ");
             found

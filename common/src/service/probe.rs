@@ -127,15 +127,10 @@ impl Probe {
             ("start_interval", self.start_interval, MIN_INTERVAL, MAX_DURATION),
             ("start_period", self.start_period, Duration::ZERO, MAX_DURATION),
         ] {
-            if !(least..=most).contains(&duration) {
-                found.add(field(name), format!("{duration:?} is not between {least:?} and {most:?}"));
-            }
+            found.check_range(&field(name), duration, least..=most);
         }
-        for (name, count) in [("retries", self.retries), ("successes", self.successes)] {
-            if !(1..=MAX_COUNT).contains(&count) {
-                found.add(field(name), format!("{count} is not between 1 and {MAX_COUNT}"));
-            }
-        }
+        found.check_range(&field("retries"), self.retries, 1..=MAX_COUNT);
+        found.check_range(&field("successes"), self.successes, 1..=MAX_COUNT);
         if kind != ProbeKind::Readiness && self.successes > 1 {
             found.add(field("successes"), "only a readiness probe can use a value greater than 1");
         }

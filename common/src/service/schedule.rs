@@ -114,14 +114,8 @@ impl Schedule {
     /// Validates everything except the meaning of the cron expression. The result is the same in every version, so this
     /// check may run while a command is applied.
     pub(super) fn check_form(&self, found: &mut Violations) {
-        for (name, kept) in [("keep_completed", self.keep_completed), ("keep_failed", self.keep_failed)] {
-            if kept > MAX_KEPT {
-                found.add(
-                    format!("spec.schedule.{name}"),
-                    format!("{kept} exceeds the maximum of {MAX_KEPT}"),
-                );
-            }
-        }
+        found.check_max("spec.schedule.keep_completed", self.keep_completed, MAX_KEPT);
+        found.check_max("spec.schedule.keep_failed", self.keep_failed, MAX_KEPT);
         if self.cron.len() > MAX_LINE || self.cron.trim().is_empty() {
             found.add("spec.schedule.cron", "a cron expression such as \"30 2 * * *\" is required");
         }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{
-    BalanceMode, BalancePolicy, BalanceTimeouts as Timeouts, BalancingAlgorithm, ContainerSpec,
+    BalanceMode, BalancePolicy, BalanceTimeouts as Timeouts, BalancingAlgorithm, ContainerSpec, DEFAULT_PIDS,
     DisruptionBudget, FailureAction, HashBy, HealthTest, LocalityPreference, MAX_HOLD, MAX_INSTANCE_WEIGHT,
     MAX_RETRIES, MAX_SCHEDULED_NAME, MAX_TRUSTED, MAX_WEIGHTS, MIN_CHECK_INTERVAL, Mount, MountKind,
     PortPublishing, PortSpec, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
@@ -24,9 +24,9 @@ const MAX_TEXT_BYTES: usize = 256 * 1024;
 const MIN_MEMORY_LIMIT: u64 = 6 * 1024 * 1024;
 /// The limit of the kernel (`PID_MAX_LIMIT`).
 const MAX_PIDS: u32 = 1 << 22;
-/// Maximum number of aliases of a service.
 /// It is part of a file name.
 const MAX_FILES_NAME: usize = 200;
+/// Maximum number of aliases of a service.
 const MAX_ALIASES: usize = 64;
 /// Maximum length of a name, and of its labels (RFC 1035, 2.3.4).
 const MAX_DOMAIN: usize = 253;
@@ -50,13 +50,8 @@ impl ServiceSpec {
                 format!("{replicas} exceeds the limit of {MAX_REPLICAS}"),
             );
         }
-        if let ServiceMode::Job { completions, .. } = self.mode
-            && !(1..=MAX_REPLICAS).contains(&completions)
-        {
-            found.add(
-                "spec.mode.job.completions",
-                format!("{completions} is not between 1 and {MAX_REPLICAS}"),
-            );
+        if let ServiceMode::Job { completions, .. } = self.mode {
+            found.check_range("spec.mode.job.completions", completions, 1..=MAX_REPLICAS);
         }
         if self.mode.is_job() && self.restart.condition == RestartCondition::Any {
             found.add("spec.restart.condition", "a job must be able to finish: use on-failure or none");
@@ -140,10 +135,7 @@ fn check_job(spec: &ServiceSpec, found: &mut Violations) {
 
 /// A failed rollback has no earlier spec to return to, and canaries only make sense for a new spec.
 fn check_update(name: &str, policy: &UpdatePolicy, found: &mut Violations) {
-    if policy.max_failure_permille > 1000 {
-        let field = format!("spec.{name}.max_failure_permille");
-        found.add(field, format!("{} exceeds the maximum of 1000", policy.max_failure_permille));
-    }
+    found.check_max(&format!("spec.{name}.max_failure_permille"), policy.max_failure_permille, 1000);
     if name == "rollback" && policy.failure_action == FailureAction::Rollback {
         found.add("spec.rollback.failure_action", "a failed rollback can only pause or continue");
     }
@@ -153,9 +145,7 @@ fn check_update(name: &str, policy: &UpdatePolicy, found: &mut Violations) {
 }
 
 fn check_balance(policy: &BalancePolicy, found: &mut Violations) {
-    if policy.retries > MAX_RETRIES {
-        found.add("spec.balance.retries", format!("{} exceeds the maximum of {MAX_RETRIES}", policy.retries));
-    }
+    found.check_max("spec.balance.retries", policy.retries, MAX_RETRIES);
     for (name, limit) in
         [("max_in_flight", policy.limits.in_flight), ("max_connections", policy.limits.connections)]
     {
@@ -210,23 +200,11 @@ fn check_balance(policy: &BalancePolicy, found: &mut Violations) {
 }
 
 fn check_shares(policy: &BalancePolicy, found: &mut Violations) {
-    if policy.weights.len() > MAX_WEIGHTS {
-        found.add(
-            "spec.balance.weights",
-            format!("too many entries: {} (the limit is {MAX_WEIGHTS})", policy.weights.len()),
-        );
-    }
+    found.check_entries("spec.balance.weights", policy.weights.len(), MAX_WEIGHTS);
     for (position, rule) in policy.weights.iter().enumerate() {
         let field = |leaf: &str| format!("spec.balance.weights[{position}].{leaf}");
-        if rule.label.is_empty() {
-            found.add(field("label"), "a node label is required");
-        }
-        if rule.weight > MAX_INSTANCE_WEIGHT {
-            found.add(
-                field("weight"),
-                format!("{} exceeds the maximum of {MAX_INSTANCE_WEIGHT}", rule.weight),
-            );
-        }
+        found.add_if(rule.label.is_empty(), field("label"), "a node label is required");
+        found.check_max(&field("weight"), rule.weight, MAX_INSTANCE_WEIGHT);
     }
     if let Some(permille) = policy.canary_permille.filter(|permille| *permille > 1_000) {
         found.add(
@@ -259,9 +237,7 @@ fn check_shares(policy: &BalancePolicy, found: &mut Violations) {
         let least = MIN_CHECK_INTERVAL.as_millis();
         found.add("spec.balance.check.interval", format!("must be at least {least} ms"));
     }
-    if check.timeout.is_zero() {
-        found.add("spec.balance.check.timeout", "must be greater than 0");
-    }
+    found.add_if(check.timeout.is_zero(), "spec.balance.check.timeout", "must be greater than 0");
     for (leaf, count) in [("fall", check.fall), ("rise", check.rise)] {
         if count == 0 {
             found.add(format!("spec.balance.check.{leaf}"), "must be at least 1");
@@ -298,10 +274,7 @@ fn check_process(container: &ContainerSpec, found: &mut Violations) {
                 .add(format!("spec.container.dns[{position}]"), format!("{server:?} is not a valid address"));
         }
     }
-    if !(-1000..=1000).contains(&container.oom_score_adj) {
-        let description = format!("{} is not between -1000 and 1000", container.oom_score_adj);
-        found.add("spec.container.oom_score_adj", description);
-    }
+    found.check_range("spec.container.oom_score_adj", container.oom_score_adj, -1000..=1000);
     for (position, limit) in container.ulimits.iter().enumerate() {
         let above = limit.hard != -1 && (limit.soft == -1 || limit.soft > limit.hard);
         if limit.name.is_empty() || above {
@@ -407,18 +380,13 @@ fn check_container(container: &ContainerSpec, found: &mut Violations) {
     if container.shm_bytes.is_some_and(|bytes| i64::try_from(bytes).is_err()) {
         found.add("spec.container.shm_bytes", "is too large");
     }
+    let text = "a command is required; use `disabled` to turn off the image's health check";
     match container.healthcheck.as_deref().map(|check| &check.test) {
-        Some(HealthTest::Exec(words)) if words.is_empty() => {
-            found.add(
-                "spec.container.healthcheck.exec",
-                "a command is required; use `disabled` to turn off the image's health check",
-            );
+        Some(HealthTest::Exec(words)) => {
+            found.add_if(words.is_empty(), "spec.container.healthcheck.exec", text)
         }
-        Some(HealthTest::Shell(line)) if line.is_empty() => {
-            found.add(
-                "spec.container.healthcheck.shell",
-                "a command is required; use `disabled` to turn off the image's health check",
-            );
+        Some(HealthTest::Shell(line)) => {
+            found.add_if(line.is_empty(), "spec.container.healthcheck.shell", text)
         }
         _ => {}
     }
@@ -463,9 +431,7 @@ fn check_mounts(mounts: &[Mount], found: &mut Violations) {
 
 fn check_resources(resources: ResourceRequirements, found: &mut Violations) {
     let ResourceRequirements { reservation, limit, pids } = resources;
-    if let Some(pids) = pids.filter(|pids| !(1..=MAX_PIDS).contains(pids)) {
-        found.add("spec.resources.pids", format!("{pids} is not between 1 and {MAX_PIDS}"));
-    }
+    found.check_range("spec.resources.pids", pids.unwrap_or(DEFAULT_PIDS), 1..=MAX_PIDS);
     if limit.memory_bytes != 0 && limit.memory_bytes < MIN_MEMORY_LIMIT {
         found.add(
             "spec.resources.limit.memory_bytes",

@@ -79,12 +79,8 @@ impl AutoscalePolicy {
                 AutoscaleMetric::External { name, .. } => format!("{at}.targets.external[{name}]"),
                 metric => format!("{at}.targets.{metric}"),
             };
-            if target.value_milli == 0 {
-                found.add(field.clone(), "a target must be greater than 0");
-            }
-            if !seen.insert(target.metric.to_string()) {
-                found.add(field, "is specified twice");
-            }
+            found.add_if(target.value_milli == 0, field.clone(), "a target must be greater than 0");
+            found.add_if(!seen.insert(target.metric.to_string()), field, "is specified twice");
         }
         for (name, source) in &self.sources {
             let at = format!("{at}.targets.external[{name}]");
@@ -158,9 +154,7 @@ impl AutoscalePolicy {
     /// Checks the policy for this service.
     pub(in crate::service) fn check_for(&self, spec: &ServiceSpec, found: &mut Violations) {
         self.check("spec.autoscale", found);
-        if self.max > MAX_INSTANCES {
-            found.add("spec.autoscale.max", format!("{} exceeds the maximum of {MAX_INSTANCES}", self.max));
-        }
+        found.check_max("spec.autoscale.max", self.max, MAX_INSTANCES);
         if self.min == 0 && self.mode != AutoscaleMode::Off && !self.can_wake(spec) {
             let text = "nothing could wake the service after it scales to 0: use at least 1, or add a \
                 load-balanced port (any mode but host), a route, a floor or an external target";
