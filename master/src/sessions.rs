@@ -28,6 +28,7 @@ use skein_master_consensus::store::Store;
 use skein_master_leader::dispatch::DispatchBooks;
 use skein_master_leader::epoch::LeaderEpoch;
 use skein_master_planner::{liveness::LivenessConfig, monitored::MonitoredInstance};
+use skein_master_state::{Command, CommandKind, command::Actor};
 use skein_proto::v1::{self, session_response::Message};
 use tokio::sync::{Notify, watch};
 use tonic::Streaming;
@@ -96,6 +97,12 @@ impl SessionContext {
         nodes.iter().for_each(|node| self.dispatch.registry.request_response(*node));
         nodes.is_empty()
     }
+
+    /// Commits a command on behalf of a node's agent.
+    async fn propose(&self, node: NodeId, kind: CommandKind) -> Result<(), CallError> {
+        self.store.propose(Command::by(Actor::Agent(node), kind)).await?.outcome?;
+        Ok(())
+    }
 }
 
 /// Serves one agent's stream until it closes, as a leader task. `node` is the node that the agent authenticated as.
@@ -153,4 +160,5 @@ impl<E: Into<CallError>> From<E> for SessionCloseReason {
     }
 }
 
+type SessionResult<T = ()> = Result<T, SessionCloseReason>;
 type SessionRequestStream = Streaming<v1::SessionRequest>;

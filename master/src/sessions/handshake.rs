@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use skein_common::{NodeId, Revision, node::Liveness};
 use skein_master_leader::routing_log::RoutingPosition;
 use skein_master_planner::liveness::rejection::AgentRejection;
-use skein_master_state::{Command, CommandKind, command::Actor};
+use skein_master_state::CommandKind;
 use skein_proto::{
     ProtocolRange,
     convert::Hello,
@@ -117,7 +117,7 @@ async fn register(context: &SessionContext, hello: &Hello, seen: Revision) -> Re
     let preparation = succession::preparation(&state, hello, seen, replaces, connected);
     drop(state);
     if let Some(kind) = preparation {
-        context.store.propose(Command::by(Actor::Agent(hello.node_id), kind)).await?.outcome?;
+        context.propose(hello.node_id, kind).await?;
     }
     let kind = CommandKind::RegisterNode {
         id: hello.node_id,
@@ -125,7 +125,5 @@ async fn register(context: &SessionContext, hello: &Hello, seen: Revision) -> Re
         incarnation: hello.incarnation,
         replaces,
     };
-    let command = Command::by(Actor::Agent(hello.node_id), kind);
-    context.store.propose(command).await?.outcome?;
-    Ok(())
+    context.propose(hello.node_id, kind).await
 }

@@ -3,7 +3,7 @@
 use skein_common::{
     instance::InstancePhase, node::maintenance::MachineStatus, placement::constraint::POOL_LABEL,
 };
-use skein_master_state::{Command, CommandKind, command::Actor, maintenance::MaintenanceCommand};
+use skein_master_state::{CommandKind, maintenance::MaintenanceCommand};
 use skein_proto::v1;
 
 use super::{SessionContext, registry::Mailbox};
@@ -36,11 +36,7 @@ pub(super) async fn exchange(
     let takes_orders = !status.boot.is_empty() && state.recovery().is_none();
     if state.node(node).is_some_and(|node| node.maintenance.machine != status) {
         let report = MaintenanceCommand::Report { node, incarnation: agent.incarnation, status };
-        context
-            .store
-            .propose(Command::by(Actor::Agent(node), CommandKind::Maintenance(report)))
-            .await?
-            .outcome?;
+        context.propose(node, CommandKind::Maintenance(report)).await?;
         state = context.store.snapshot();
     }
     let mirrors = state.volumes().mirrors().filter(|mirror| mirror.copies.contains_key(&node));

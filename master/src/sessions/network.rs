@@ -2,8 +2,7 @@
 
 use skein_common::{cluster::NetworkMode, routed::NetworkStatus};
 use skein_master_state::{
-    Command, CommandKind,
-    command::Actor,
+    CommandKind,
     networks::{NetworkCommand, NetworkSnapshot},
 };
 use skein_proto::v1;
@@ -41,8 +40,7 @@ impl SessionNetwork {
             return Ok(());
         }
         let report = NetworkCommand::Report { node, incarnation: agent.incarnation, status };
-        context.store.propose(Command::by(Actor::Agent(node), CommandKind::Network(report))).await?.outcome?;
-        Ok(())
+        context.propose(node, CommandKind::Network(report)).await
     }
 
     /// The update that brings the agent to the current state, and so covers every message that was computed earlier.

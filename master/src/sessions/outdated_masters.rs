@@ -6,10 +6,7 @@
 
 use skein_common::{NodeId, Revision};
 use skein_master_planner::liveness::rejection::AgentRejection;
-use skein_master_state::{
-    Command, CommandKind,
-    command::{Actor, RecoveryCommand},
-};
+use skein_master_state::{CommandKind, command::RecoveryCommand};
 use skein_proto::convert::Hello;
 
 use super::SessionContext;
@@ -45,7 +42,7 @@ pub(super) async fn check(context: &SessionContext, hello: &Hello, seen: Revisio
 async fn remember(context: &SessionContext, node: NodeId, common: Option<Revision>) -> Result<(), CallError> {
     if context.store.snapshot().settings().nodes_ahead.get(&node).copied() != common {
         let kind = CommandKind::Recovery(RecoveryCommand::MarkAhead { node, common });
-        context.store.propose(Command::by(Actor::Agent(node), kind)).await?.outcome?;
+        context.propose(node, kind).await?;
     }
     Ok(())
 }

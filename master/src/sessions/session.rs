@@ -41,8 +41,9 @@ use tokio::{
 };
 
 use super::{
-    SessionCloseReason, SessionContext, SessionRequestStream, handshake, machine, network::SessionNetwork,
-    redirect, registry::Mailbox, routing::SessionRouting, saved_revision::SavedRevision, succession,
+    SessionCloseReason, SessionContext, SessionRequestStream, SessionResult, handshake, machine,
+    network::SessionNetwork, redirect, registry::Mailbox, routing::SessionRouting,
+    saved_revision::SavedRevision, succession,
 };
 use crate::{
     measurements::node_conditions::AgentProcess,
@@ -59,20 +60,11 @@ const PER_AGENT: Duration = Duration::from_millis(10);
 const MAX_TEXT_BYTES: usize = 4096;
 const MAX_VOLUMES: usize = 128;
 
-impl SessionCloseReason {
-    fn not_queued(why: NotQueued) -> Self {
-        match why {
-            NotQueued::Gone => Self::Gone,
-            NotQueued::Slow => SessionError::NotReading.into(),
-        }
-    }
-}
-
 /// The stream of an admitted agent.
 struct Session<'a> {
     context: Arc<SessionContext>,
     outbox: &'a Outbox<v1::SessionResponse>,
-    entry: SessionRegistration,
+    mailbox: Arc<Mailbox>,
     sync: SessionSync,
     network: SessionNetwork,
     routing: SessionRouting,
@@ -94,13 +86,8 @@ struct Session<'a> {
     assigned: Joiner<v1::AssignmentSet>,
 }
 
-/// The session's registration, which is removed on drop however the session closes.
-struct SessionRegistration {
-    context: Arc<SessionContext>,
-    mailbox: Arc<Mailbox>,
-}
-
-impl Drop for SessionRegistration {
+/// Removes the registration however the session closes.
+impl Drop for Session<'_> {
     fn drop(&mut self) {
         let SessionContext { dispatch, receivers, .. } = &*self.context;
         if dispatch.registry.leave(&self.mailbox) {
@@ -119,7 +106,7 @@ pub async fn serve(
     mut inbound: SessionRequestStream,
     node: Option<NodeId>,
     source: Option<IpAddr>,
-) -> Result<(), SessionCloseReason> {
+) -> SessionResult {
     let (hello, position) = handshake::accept(&context, &mut inbound, node, source).await?;
     let process = AgentProcess { incarnation: hello.incarnation, source };
     let source = source.filter(|source| hello.description.address.parse() != Ok(*source));
@@ -156,7 +143,7 @@ impl<'a> Session<'a> {
             routing: SessionRouting::default(),
             saved_revision: SavedRevision::default(),
             monitoring: context.dispatch.monitoring.subscribe(),
-            entry: SessionRegistration { context: context.clone(), mailbox },
+            mailbox,
             last_heard: Instant::now(),
             process,
             engine_silent: false,
@@ -169,7 +156,7 @@ impl<'a> Session<'a> {
     }
 
     /// Sends the Welcome and all assignments, and handles the reports in the Hello.
-    async fn open(&mut self, hello: Hello) -> Result<(), SessionCloseReason> {
+    async fn open(&mut self, hello: Hello) -> SessionResult {
         self.context.receivers.heard.mark(hello.node_id);
         if self.recovers {
             self.context.dispatch.holdings.begin(hello.node_id, &hello.instances);
@@ -181,7 +168,7 @@ impl<'a> Session<'a> {
         };
         self.send(Message::Welcome(v1::Welcome {
             cluster_id: self.context.cluster_id.to_string(),
-            session_id: self.entry.mailbox.session.to_string(),
+            session_id: self.mailbox.session.to_string(),
             term: self.context.epoch.term,
             epoch: self.context.epoch.number,
             heartbeat_interval: Some(duration_to_wire(self.interval)),
@@ -229,10 +216,7 @@ impl<'a> Session<'a> {
         removed.iter().map(ToString::to_string).collect()
     }
 
-    async fn run_message_loop(
-        &mut self,
-        inbound: &mut SessionRequestStream,
-    ) -> Result<(), SessionCloseReason> {
+    async fn run_message_loop(&mut self, inbound: &mut SessionRequestStream) -> SessionResult {
         let max_wait = self.interval * MISSED;
         let silence = sleep_until((self.last_heard + max_wait).into());
         let key_replaced = self.key_replaced();
@@ -246,7 +230,7 @@ impl<'a> Session<'a> {
                     Ok(None) => return Err(SessionCloseReason::Gone),
                     Err(status) => return Err(end_of_stream(status).map_or(SessionCloseReason::Gone, SessionCloseReason::Failed)),
                 },
-                () = self.entry.mailbox.woken() => self.empty_inbox().await?,
+                () = self.mailbox.woken() => self.empty_inbox().await?,
                 () = self.routing.ready(&self.context.dispatch.turns, self.outbox) => self.send_updates(None).await?,
                 Ok(()) = self.monitoring.changed() => {
                     let monitoring = v1::Monitoring::from(&**self.monitoring.borrow_and_update());
@@ -291,19 +275,19 @@ impl<'a> Session<'a> {
         PER_AGENT.saturating_mul(agents).mul_f64(rand::random())
     }
 
-    async fn receive(&mut self, wire: v1::SessionRequest) -> Result<(), SessionCloseReason> {
+    async fn receive(&mut self, wire: v1::SessionRequest) -> SessionResult {
         self.last_heard = Instant::now();
         let message = wire.message.ok_or(SessionError::Empty)?;
         if let session_request::Message::Heartbeat(heartbeat) = &message {
             self.engine_silent = heartbeat.engine_silent;
         }
         if self.engine_silent {
-            self.context.receivers.heard.mark_engine_silent(self.entry.mailbox.node);
+            self.context.receivers.heard.mark_engine_silent(self.mailbox.node);
         } else {
-            self.context.receivers.heard.mark(self.entry.mailbox.node);
+            self.context.receivers.heard.mark(self.mailbox.node);
             // Agents report changes immediately, so earlier ones precede this message.
             if !matches!(message, session_request::Message::Report(_)) {
-                self.context.receivers.observer.mark_current(self.entry.mailbox.node);
+                self.context.receivers.observer.mark_current(self.mailbox.node);
             }
         }
         match message {
@@ -313,7 +297,7 @@ impl<'a> Session<'a> {
                 let reports = report.instances.into_iter().map(InstanceReport::try_from);
                 let reports = reports.collect::<Result<Vec<_>, InvalidMessage>>()?;
                 if self.recovers {
-                    self.context.dispatch.holdings.report(self.entry.mailbox.node, &reports);
+                    self.context.dispatch.holdings.report(self.mailbox.node, &reports);
                 }
                 self.report(reports);
                 Ok(())
@@ -325,9 +309,9 @@ impl<'a> Session<'a> {
                 let assignments = assignments.collect::<Result<Vec<_>, InvalidMessage>>()?;
                 if let Some(served) = whole.served.map(EndpointsUpdate::from) {
                     let served = Exposure::of_endpoints(&served.services);
-                    self.context.dispatch.holdings.serves(self.entry.mailbox.node, served);
+                    self.context.dispatch.holdings.serves(self.mailbox.node, served);
                 }
-                self.context.dispatch.holdings.assigned(self.entry.mailbox.node, assignments);
+                self.context.dispatch.holdings.assigned(self.mailbox.node, assignments);
                 Ok(())
             }
             session_request::Message::EndpointsApplied(applied) => {
@@ -339,7 +323,7 @@ impl<'a> Session<'a> {
                 Ok(())
             }
             session_request::Message::Resync(resync) => {
-                let node = self.entry.mailbox.node;
+                let node = self.mailbox.node;
                 tracing::info!(%node, reason = resync.reason, "the agent missed a message; resyncing");
                 self.sync.restart_routing();
                 self.send_full_state().await
@@ -347,31 +331,28 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn handle_heartbeat(&mut self, wire: v1::Heartbeat) -> Result<(), SessionCloseReason> {
+    async fn handle_heartbeat(&mut self, wire: v1::Heartbeat) -> SessionResult {
         let status = wire.network.map(NetworkStatus::try_from).transpose()?;
-        self.network.record(&self.context, &self.entry.mailbox, status).await?;
-        self.saved_revision.record(&self.context, self.entry.mailbox.node, Revision(wire.saved_revision));
+        self.network.record(&self.context, &self.mailbox, status).await?;
+        self.saved_revision.record(&self.context, self.mailbox.node, Revision(wire.saved_revision));
         let host = wire.host.map(HostUsage::try_from).transpose()?;
         let instances = wire.instances.into_iter().map(InstanceUsage::try_from);
         let instances = instances.collect::<Result<Vec<_>, InvalidMessage>>()?;
-        self.context.receivers.measurements.usage.record(self.entry.mailbox.node, host, instances);
+        self.context.receivers.measurements.usage.record(self.mailbox.node, host, instances);
         if let Some(load) = wire.load.map(LoadReport::try_from).transpose()? {
             let services = load.ports.iter().map(|port| port.service);
             if self.sync.record_traffic(&self.context.dispatch.books, services) && !self.recovers {
                 self.send_updates(None).await?;
             }
-            let node = self.entry.mailbox.node;
+            let node = self.mailbox.node;
             let report = self.context.receivers.measurements.load.record(node, load);
-            self.context.receivers.autoscaler.record_load_report(
-                node,
-                &report,
-                &self.context.store.snapshot(),
-            );
+            let state = self.context.store.snapshot();
+            self.context.receivers.autoscaler.record_load_report(node, &report, &state);
         }
         if wire.demand_jumped {
             self.context.receivers.autoscaler.poked.notify_one();
         }
-        let (store, agent) = (&self.context.store, (self.entry.mailbox.node, self.process));
+        let (store, agent) = (&self.context.store, (self.mailbox.node, self.process));
         let measurements = &self.context.receivers.measurements;
         let record = |checks| {
             measurements.conditions.record(agent, checks, &store.snapshot(), store.now(), store.wall_time())
@@ -387,7 +368,7 @@ impl<'a> Session<'a> {
             _ => Vec::new(),
         };
         let status = wire.machine.unwrap_or_default().try_into()?;
-        let orders = machine::exchange(&self.context, &self.entry.mailbox, status).await?;
+        let orders = machine::exchange(&self.context, &self.mailbox, status).await?;
         self.send(Message::Heartbeat(v1::HeartbeatAnswer {
             term: self.context.epoch.term,
             revision: store.snapshot().revision().0,
@@ -399,22 +380,19 @@ impl<'a> Session<'a> {
     }
 
     /// Stores what the agent measured before this master became the leader.
-    fn store_usage_history(&self, wire: v1::UsageHistory) -> Result<(), SessionCloseReason> {
+    fn store_usage_history(&self, wire: v1::UsageHistory) -> SessionResult {
+        let history = &self.context.receivers.measurements.history;
         for moment in wire.moments {
             let host = moment.host.ok_or(InvalidMessage::Missing { field: "moments.host" })?;
             let instances = moment.instances.into_iter().map(InstanceUsage::try_from);
             let instances = instances.collect::<Result<Vec<_>, InvalidMessage>>()?;
-            self.context.receivers.measurements.history.add_backfill(
-                self.entry.mailbox.node,
-                host.try_into()?,
-                instances,
-            );
+            history.add_backfill(self.mailbox.node, host.try_into()?, instances);
         }
         Ok(())
     }
 
     fn report(&self, reports: Vec<InstanceReport>) {
-        let node = self.entry.mailbox.node;
+        let node = self.mailbox.node;
         self.context.receivers.observer.record(reports.into_iter().map(|report| AgentInstanceReport {
             node,
             instance: report.instance,
@@ -422,8 +400,8 @@ impl<'a> Session<'a> {
         }));
     }
 
-    async fn empty_inbox(&mut self) -> Result<(), SessionCloseReason> {
-        let inbox = self.entry.mailbox.take();
+    async fn empty_inbox(&mut self) -> SessionResult {
+        let inbox = self.mailbox.take();
         if inbox.replaced {
             return Err(SessionError::Replaced.into());
         }
@@ -441,7 +419,7 @@ impl<'a> Session<'a> {
             self.send(Message::StartVolumeTask(start)).await?;
         }
         let state = self.context.store.snapshot();
-        if state.node(self.entry.mailbox.node).is_none() {
+        if state.node(self.mailbox.node).is_none() {
             return Err(SessionError::NodeRemoved.into());
         }
         if self.recovers {
@@ -452,10 +430,7 @@ impl<'a> Session<'a> {
     }
 
     /// Sends the routing data that is due, and then these assignments.
-    async fn send_updates(
-        &mut self,
-        assignments: Option<AssignmentUpdate>,
-    ) -> Result<(), SessionCloseReason> {
+    async fn send_updates(&mut self, assignments: Option<AssignmentUpdate>) -> SessionResult {
         if self.sync.reads_routing_log() {
             self.routing.advance(&self.context, self.outbox, &mut self.sync).await?;
         } else if let Some(update) = self.network.next_update(&self.context) {
@@ -468,7 +443,7 @@ impl<'a> Session<'a> {
     }
 
     /// Sends the agent all assignments once the recovery is finished.
-    async fn follow_recovery(&mut self) -> Result<(), SessionCloseReason> {
+    async fn follow_recovery(&mut self) -> SessionResult {
         if self.context.store.snapshot().recovery().is_some() {
             return Ok(());
         }
@@ -476,25 +451,25 @@ impl<'a> Session<'a> {
         if !succession::removed(&self.context.store.snapshot(), self.context.cluster_id, &self.neighbours)
             .is_empty()
         {
-            self.context.dispatch.holdings.end(self.entry.mailbox.node);
+            self.context.dispatch.holdings.end(self.mailbox.node);
             return Err(SessionCloseReason::Gone);
         }
         self.recovers = false;
         self.send_full_state().await?;
         // The adopted instances were not in the state when the agent reported them, so report them again.
-        let reports = self.context.dispatch.holdings.end(self.entry.mailbox.node);
+        let reports = self.context.dispatch.holdings.end(self.mailbox.node);
         self.report(reports);
         Ok(())
     }
 
-    async fn send_full_state(&mut self) -> Result<(), SessionCloseReason> {
+    async fn send_full_state(&mut self) -> SessionResult {
         if self.recovers {
             return Ok(());
         }
-        self.network.record(&self.context, &self.entry.mailbox, None).await?;
+        self.network.record(&self.context, &self.mailbox, None).await?;
         let state = self.context.store.snapshot();
         // The node was removed before this session was in the registry, so the session was not notified.
-        if state.node(self.entry.mailbox.node).is_none() {
+        if state.node(self.mailbox.node).is_none() {
             return Err(SessionError::NodeRemoved.into());
         }
         let assignments = self.sync.full_update(&state, &self.context.dispatch.books);
@@ -502,7 +477,7 @@ impl<'a> Session<'a> {
     }
 
     /// Sends a large full set in parts that the agent reassembles, and a large diff as several diffs.
-    async fn send_assignments(&mut self, update: AssignmentUpdate) -> Result<(), SessionCloseReason> {
+    async fn send_assignments(&mut self, update: AssignmentUpdate) -> SessionResult {
         match Message::from(&update) {
             Message::Set(set) => self.send_in_parts(set, Message::Set).await,
             message if message.encoded_len() <= PART_BYTES => self.send(message).await,
@@ -516,18 +491,14 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn send_in_parts<M: InParts>(
-        &self,
-        whole: M,
-        message: fn(M) -> Message,
-    ) -> Result<(), SessionCloseReason> {
+    async fn send_in_parts<M: InParts>(&self, whole: M, message: fn(M) -> Message) -> SessionResult {
         for part in cut(whole) {
             self.send_bounded(message(part)).await?;
         }
         Ok(())
     }
 
-    async fn send_bounded(&self, message: Message) -> Result<(), SessionCloseReason> {
+    async fn send_bounded(&self, message: Message) -> SessionResult {
         let bytes = message.encoded_len();
         if bytes >= MAX_MESSAGE_BYTES {
             return Err(SessionError::Oversized { bytes, limit: MAX_MESSAGE_BYTES }.into());
@@ -535,9 +506,12 @@ impl<'a> Session<'a> {
         self.send(message).await
     }
 
-    async fn send(&self, message: Message) -> Result<(), SessionCloseReason> {
+    async fn send(&self, message: Message) -> SessionResult {
         let message = v1::SessionResponse { message: Some(message) };
-        self.outbox.send(message, self.interval * MISSED).await.map_err(SessionCloseReason::not_queued)
+        self.outbox.send(message, self.interval * MISSED).await.map_err(|why| match why {
+            NotQueued::Gone => SessionCloseReason::Gone,
+            NotQueued::Slow => SessionError::NotReading.into(),
+        })
     }
 }
 
