@@ -273,18 +273,9 @@ pub struct GroupKey {
 
 impl fmt::Display for GroupKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.route, self.receiver)?;
-        shown(f, &self.labels)
+        let labels = Vec::from_iter(self.labels.iter().map(|(name, value)| format!("{name}={value:?}")));
+        write!(f, "{}:{}{{{}}}", self.route, self.receiver, labels.join(", "))
     }
-}
-
-fn shown(f: &mut fmt::Formatter<'_>, labels: &LabelSet) -> fmt::Result {
-    f.write_str("{")?;
-    for (at, (name, value)) in labels.iter().enumerate() {
-        let before = if at == 0 { "" } else { ", " };
-        write!(f, "{before}{name}={value:?}")?;
-    }
-    f.write_str("}")
 }
 
 /// The notifications that a receiver has been sent about a group, stored so that a new leader neither misses nor

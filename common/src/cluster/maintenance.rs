@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Timestamp, Violations,
-    service::{CalendarError, CronCalendar, Schedule},
+    service::{CalendarError, CronCalendar},
 };
 
 /// The leave delay and the settle time must fit into the time that a machine has to return.
@@ -49,10 +49,7 @@ impl MaintenanceConfig {
     }
 
     fn calendar(&self, cron: &str) -> Result<CronCalendar, CalendarError> {
-        CronCalendar::of(&Schedule {
-            time_zone: self.time_zone.clone().unwrap_or_default(),
-            ..Schedule::new(cron)
-        })
+        CronCalendar::new(cron, self.time_zone.as_deref().unwrap_or_default())
     }
 
     pub(super) fn effective(&self) -> Self {

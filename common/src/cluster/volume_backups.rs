@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Violations,
-    service::{BackupPolicy, CronCalendar, Schedule},
+    service::{BackupPolicy, CronCalendar},
 };
 
 /// `None` = the default.
@@ -149,8 +149,8 @@ impl VolumeBackupConfig {
             found.add("config.volume_backups.max_pause_seconds", "must be between 1 and 300");
         }
         for (name, cron) in [("schedule", &self.schedule), ("drill", &self.drill)] {
-            if let Some(cron) = cron.clone().filter(|cron| cron != Self::OFF)
-                && let Err(error) = CronCalendar::of(&Schedule::new(cron))
+            if let Some(cron) = cron.as_deref().filter(|cron| *cron != Self::OFF)
+                && let Err(error) = CronCalendar::new(cron, "")
             {
                 found.add(format!("config.volume_backups.{name}"), error.to_string());
             }

@@ -67,48 +67,30 @@ pub enum MetricReporter {
     Agent,
 }
 
+type Text = &'static str;
+
 const fn line(
-    name: &'static str,
+    name: Text,
     (kind, unit, reporter): (MetricType, MetricUnit, MetricReporter),
-    labels: &'static str,
-    help: &'static str,
+    labels: Text,
+    help: Text,
 ) -> MetricDefinition {
     MetricDefinition { name, kind, unit: Some(unit), reporter, labels, help }
 }
 
-const fn gauge(
-    name: &'static str,
-    unit: MetricUnit,
-    labels: &'static str,
-    help: &'static str,
-) -> MetricDefinition {
+const fn gauge(name: Text, unit: MetricUnit, labels: Text, help: Text) -> MetricDefinition {
     line(name, (Gauge, unit, Leader), labels, help)
 }
 
-const fn counter(
-    name: &'static str,
-    unit: MetricUnit,
-    labels: &'static str,
-    help: &'static str,
-) -> MetricDefinition {
+const fn counter(name: Text, unit: MetricUnit, labels: Text, help: Text) -> MetricDefinition {
     line(name, (Counter, unit, Leader), labels, help)
 }
 
-const fn own(
-    name: &'static str,
-    unit: MetricUnit,
-    labels: &'static str,
-    help: &'static str,
-) -> MetricDefinition {
+const fn own(name: Text, unit: MetricUnit, labels: Text, help: Text) -> MetricDefinition {
     line(name, (Gauge, unit, Master), labels, help)
 }
 
-const fn agent(
-    name: &'static str,
-    kind: MetricType,
-    labels: &'static str,
-    help: &'static str,
-) -> MetricDefinition {
+const fn agent(name: Text, kind: MetricType, labels: Text, help: Text) -> MetricDefinition {
     MetricDefinition { name, kind, unit: None, reporter: Agent, labels, help }
 }
 

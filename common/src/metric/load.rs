@@ -250,33 +250,16 @@ impl AddAssign for ResultCounts {
 impl ServiceLoad {
     /// Sums the reports of each node, oldest first. The load of a node without reports is unknown. A node whose reports
     /// omit the service had no load for it.
-    pub fn sum<'a, R>(
+    pub fn sum<'a, R: IntoIterator<Item = &'a LoadReport>>(
         service: ServiceId,
         port: Option<(u16, Protocol)>,
         nodes: impl IntoIterator<Item = (NodeId, R)>,
-    ) -> Self
-    where
-        R: IntoIterator<Item = &'a LoadReport>,
-    {
-        let mut sum = Self::default();
-        let mut time = Duration::ZERO;
-        for (node, reports) in nodes {
-            let mut newest = None;
-            for report in reports {
-                newest = Some(report);
-                time = time.saturating_add(report.interval);
-                for load in report.ports_of(service, port) {
-                    sum.add_counts(load);
-                }
-            }
-            let Some(newest) = newest else { continue };
-            sum.nodes += 1;
-            for load in newest.ports_of(service, port) {
-                sum.add_gauges(node, load);
-            }
-        }
-        sum.window = time.checked_div(sum.nodes).unwrap_or_default();
-        sum
+    ) -> Self {
+        let is_wanted = |load: &PortLoad| {
+            load.service == service && port.is_none_or(|port| port == (load.container_port, load.protocol))
+        };
+        let mut sums = LoadSums::of_ports(nodes, is_wanted);
+        sums.services.remove(&service).unwrap_or(sums.idle)
     }
 
     fn add_counts(&mut self, load: &PortLoad) {
@@ -340,10 +323,16 @@ impl ServiceLoad {
 
 impl LoadSums {
     /// Computes [`ServiceLoad::sum`] for every service.
-    pub fn of<'a, R>(nodes: impl IntoIterator<Item = (NodeId, R)>) -> Self
-    where
-        R: IntoIterator<Item = &'a LoadReport>,
-    {
+    pub fn of<'a, R: IntoIterator<Item = &'a LoadReport>>(
+        nodes: impl IntoIterator<Item = (NodeId, R)>,
+    ) -> Self {
+        Self::of_ports(nodes, |_| true)
+    }
+
+    fn of_ports<'a, R: IntoIterator<Item = &'a LoadReport>>(
+        nodes: impl IntoIterator<Item = (NodeId, R)>,
+        is_wanted: impl Fn(&PortLoad) -> bool,
+    ) -> Self {
         let mut sums = Self::default();
         let mut time = Duration::ZERO;
         for (node, reports) in nodes {
@@ -351,13 +340,13 @@ impl LoadSums {
             for report in reports {
                 newest = Some(report);
                 time = time.saturating_add(report.interval);
-                for load in &report.ports {
+                for load in report.ports.iter().filter(|load| is_wanted(load)) {
                     sums.services.entry(load.service).or_default().add_counts(load);
                 }
             }
             let Some(newest) = newest else { continue };
             sums.idle.nodes += 1;
-            for load in &newest.ports {
+            for load in newest.ports.iter().filter(|load| is_wanted(load)) {
                 sums.services.entry(load.service).or_default().add_gauges(node, load);
             }
         }
@@ -372,14 +361,6 @@ impl LoadSums {
     #[must_use]
     pub fn service(&self, service: ServiceId) -> &ServiceLoad {
         self.services.get(&service).unwrap_or(&self.idle)
-    }
-}
-
-impl LoadReport {
-    fn ports_of(&self, service: ServiceId, port: Option<(u16, Protocol)>) -> impl Iterator<Item = &PortLoad> {
-        self.ports.iter().filter(move |load| {
-            load.service == service && port.is_none_or(|port| port == (load.container_port, load.protocol))
-        })
     }
 }
 

@@ -146,7 +146,10 @@ impl ConstraintOperand {
             Self::Text(text) if *key == ConstraintKey::PlatformArch => architecture::is_same(text, actual),
             Self::Text(text) => is_same_text(text, actual),
             Self::Network { address, prefix } => {
-                actual.parse().is_ok_and(|actual| in_network(actual, *address, *prefix))
+                let network = ipnet::IpNet::new(*address, *prefix);
+                actual
+                    .parse::<IpAddr>()
+                    .is_ok_and(|actual| network.is_ok_and(|network| network.contains(&actual)))
             }
         }
     }
@@ -156,16 +159,6 @@ impl ConstraintOperand {
 fn is_same_text(one: &str, other: &str) -> bool {
     one.eq_ignore_ascii_case(other)
         || !(one.is_ascii() && other.is_ascii()) && one.to_lowercase() == other.to_lowercase()
-}
-
-fn in_network(actual: IpAddr, network: IpAddr, prefix: u8) -> bool {
-    let (actual, network, width) = match (actual, network) {
-        (IpAddr::V4(a), IpAddr::V4(n)) => (u128::from(u32::from(a)), u128::from(u32::from(n)), 32),
-        (IpAddr::V6(a), IpAddr::V6(n)) => (u128::from(a), u128::from(n), 128),
-        _ => return false,
-    };
-    let rest = width - u32::from(prefix).min(width);
-    actual.checked_shr(rest).unwrap_or(0) == network.checked_shr(rest).unwrap_or(0)
 }
 
 fn parse_number(text: &str) -> Option<f64> {

@@ -13,7 +13,7 @@ use std::{borrow::Cow, collections::BTreeMap, fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 pub use self::source::MetricSource;
-use super::{ResourceRequirements, Schedule, ServiceSpec, schedule::CronCalendar};
+use super::{ResourceRequirements, ServiceSpec, schedule::CronCalendar};
 use crate::Timestamp;
 
 /// Minimum number of instances when the policy sets none.
@@ -341,13 +341,9 @@ impl ScheduledFloor {
     /// Whether the minimum applies at this time. A cron expression that this version cannot parse never applies.
     #[must_use]
     pub fn holds(&self, now: Timestamp) -> bool {
-        let calendar = CronCalendar::of(&self.schedule()).ok();
+        let calendar = CronCalendar::new(&self.cron, &self.time_zone).ok();
         let began = calendar.and_then(|calendar| calendar.latest(now));
         began.is_some_and(|began| now.since(began) < self.lasts)
-    }
-
-    fn schedule(&self) -> Schedule {
-        Schedule { time_zone: self.time_zone.clone(), ..Schedule::new(self.cron.clone()) }
     }
 }
 

@@ -10,7 +10,7 @@ use std::{path::Path, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Mount, Schedule, ServiceSpec,
+    Mount, ServiceSpec,
     schedule::{CalendarError, CronCalendar},
 };
 use crate::{Timestamp, Violations};
@@ -118,8 +118,7 @@ impl BackupPolicy {
     }
 
     fn calendar(&self) -> Option<Result<CronCalendar, CalendarError>> {
-        let schedule = Schedule { time_zone: self.time_zone.clone(), ..Schedule::new(self.cron.clone()) };
-        self.is_scheduled().then(|| CronCalendar::of(&schedule))
+        self.is_scheduled().then(|| CronCalendar::new(&self.cron, &self.time_zone))
     }
 
     /// Returns when the next backup is due: immediately if there is no backup yet, and `None` if there is no schedule.
@@ -149,12 +148,8 @@ impl BackupPolicy {
     /// Validates the cron expression and the time zone. As with job schedules, this runs only when a spec is submitted
     /// to the cluster.
     pub fn check_times(&self, found: &mut Violations) {
-        match self.calendar() {
-            Some(Err(error @ CalendarError::Zone { .. })) => {
-                found.add("spec.backup.time_zone", error.to_string());
-            }
-            Some(Err(error)) => found.add("spec.backup.cron", error.to_string()),
-            Some(Ok(_)) | None => {}
+        if let Some(Err(error)) = self.calendar() {
+            found.add(format!("spec.backup.{}", error.field()), error.to_string());
         }
     }
 }

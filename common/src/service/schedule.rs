@@ -128,7 +128,7 @@ impl Schedule {
     /// accepted syntax and the known zones differ between versions, so the result of a command must not depend on them.
     pub fn check_times(&self, found: &mut Violations) {
         if let Err(error) = CronCalendar::of(self) {
-            found.add(error.field(), error.to_string());
+            found.add(format!("spec.schedule.{}", error.field()), error.to_string());
         }
     }
 

@@ -122,14 +122,7 @@ impl FromStr for VersionRange {
 impl fmt::Display for VersionRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, (bound, version)) in self.0.iter().enumerate() {
-            let sign = match bound {
-                VersionOperator::Equal => "==",
-                VersionOperator::NotEqual => "!=",
-                VersionOperator::Less => "<",
-                VersionOperator::LessOrEqual => "<=",
-                VersionOperator::Greater => ">",
-                VersionOperator::GreaterOrEqual => ">=",
-            };
+            let sign = SIGNS.iter().find(|(_, known)| known == bound).map_or("", |(sign, _)| sign);
             let separator = if position == 0 { "" } else { ", " };
             write!(f, "{separator}{sign} {}", version.text)?;
         }

@@ -7,10 +7,7 @@ use super::{
 };
 use crate::{
     Violations,
-    service::{
-        ServiceMode, ServiceSpec,
-        schedule::{CalendarError, CronCalendar},
-    },
+    service::{ServiceMode, ServiceSpec, schedule::CronCalendar},
 };
 
 const MAX_INSTANCES: u32 = 100_000;
@@ -141,12 +138,8 @@ impl AutoscalePolicy {
             if floor.cron.trim().is_empty() {
                 continue;
             }
-            if let Err(error) = CronCalendar::of(&floor.schedule()) {
-                let leaf = match error {
-                    CalendarError::Line { .. } | CalendarError::Never { .. } => "cron",
-                    CalendarError::Zone { .. } => "time_zone",
-                };
-                found.add(format!("{at}.floors[{position}].{leaf}"), error.to_string());
+            if let Err(error) = CronCalendar::new(&floor.cron, &floor.time_zone) {
+                found.add(format!("{at}.floors[{position}].{}", error.field()), error.to_string());
             }
         }
     }

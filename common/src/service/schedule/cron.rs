@@ -33,12 +33,12 @@ pub enum CalendarError {
 }
 
 impl CalendarError {
-    /// The invalid field of the spec.
+    /// The invalid field of a schedule.
     #[must_use]
     pub const fn field(&self) -> &'static str {
         match self {
-            Self::Line { .. } | Self::Never { .. } => "spec.schedule.cron",
-            Self::Zone { .. } => "spec.schedule.time_zone",
+            Self::Line { .. } | Self::Never { .. } => "cron",
+            Self::Zone { .. } => "time_zone",
         }
     }
 }
@@ -47,13 +47,18 @@ impl CronCalendar {
     /// # Errors
     /// The expression or the time zone is invalid, or the expression never matches.
     pub fn of(schedule: &Schedule) -> Result<Self, CalendarError> {
-        let line = schedule.cron.trim().to_owned();
+        Self::new(&schedule.cron, &schedule.time_zone)
+    }
+
+    /// An empty `time_zone` means UTC.
+    pub(crate) fn new(line: &str, time_zone: &str) -> Result<Self, CalendarError> {
+        let line = line.trim().to_owned();
         let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).build();
         let cron = match parser.parse(&line) {
             Ok(cron) => cron,
             Err(error) => return Err(CalendarError::Line { line, reason: error.to_string() }),
         };
-        let zone = match schedule.time_zone.as_str() {
+        let zone = match time_zone {
             "" => TimeZone::UTC,
             name => TimeZoneDatabase::bundled()
                 .get(name)
@@ -203,7 +208,7 @@ mod tests {
         ] {
             let schedule = Schedule { time_zone: zone.to_owned(), ..Schedule::new(line) };
             let error = CronCalendar::of(&schedule).expect_err(line);
-            assert_eq!(error.field(), field, "{line}");
+            assert_eq!(format!("spec.schedule.{}", error.field()), field, "{line}");
             assert!(error.to_string().contains(says), "{line}: {error}");
         }
     }
