@@ -68,6 +68,11 @@ pub(crate) fn required<T>(field: &'static str, value: Option<T>) -> Result<T, In
     value.ok_or(InvalidMessage::Missing { field })
 }
 
+/// Returns `text`, or an error when it is empty.
+fn non_empty(field: &'static str, text: String) -> Result<String, InvalidMessage> {
+    required(field, Some(text).filter(|text| !text.is_empty()))
+}
+
 /// Parses an id or an address.
 pub(crate) fn parse<T: FromStr<Err: Display>>(field: &'static str, text: &str) -> Result<T, InvalidMessage> {
     text.parse().map_err(|error| InvalidMessage::invalid(field, error))

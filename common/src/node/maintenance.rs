@@ -103,6 +103,9 @@ pub struct RebootOptions {
     pub force: bool,
     /// Requested by the maintenance schedule.
     pub scheduled: bool,
+    /// Any data moves away if that avoids an interruption, not only that of highly available services.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub move_data: bool,
 }
 
 /// The steps of a reboot, in order.

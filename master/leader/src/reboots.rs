@@ -39,8 +39,8 @@ impl Controller for Reboots {
             _ if has_reboots(state) => {
                 return Output { effects: vec![Effect::QueryMasters], ..Output::default() };
             }
-            _ => RebootPlanner { state, masters: &[], now }.queue_required(),
+            _ => RebootPlanner { state, masters: &[], now }.queue_required().map(CommandKind::Maintenance),
         };
-        Output::new(command.map(CommandKind::Maintenance), PERIOD)
+        Output::new(command, PERIOD)
     }
 }

@@ -3,10 +3,11 @@
 //! Invariant: pure. All progress is in the nodes' records, so any leader continues. A reboot ends one specific boot, so
 //! it cannot happen twice. No timeout releases the turn of a machine that was told to reboot.
 //!
-//! See `gate` for whether a reboot is safe, and `impact` for its effect on services.
+//! See `gate` for whether a reboot is safe, `impact` for its effect on services, and `moves` for data that leaves first.
 
 mod gate;
 mod impact;
+mod moves;
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use skein_common::{
     },
 };
 use skein_master_state::{
-    ClusterState,
+    ClusterState, CommandKind,
     maintenance::{MaintenanceCommand, RebootProgress},
 };
 
@@ -31,6 +32,8 @@ use crate::{
 
 /// How long a node may be blocked, or take to drain, before it is skipped.
 const WAIT_LIMIT: Duration = Duration::from_mins(30);
+/// The node has this message before its moves start, so that it keeps its turn.
+const MOVE_IS_DUE: &str = "preparing to move its data";
 
 /// The inputs of all decisions about reboots.
 #[derive(Debug, Clone, Copy)]
@@ -46,15 +49,16 @@ type Transition = (RebootStep, String);
 impl RebootPlanner<'_> {
     /// Returns the command to commit next, if there is anything to change.
     #[must_use]
-    pub fn next_command(&self) -> Option<MaintenanceCommand> {
-        self.queue_required().or_else(|| self.progress().map(MaintenanceCommand::Advance))
+    pub fn next_command(&self) -> Option<CommandKind> {
+        self.queue_required().map(CommandKind::Maintenance).or_else(|| self.progress())
     }
 
-    /// Nodes without a master go first, and the leader last, so that leadership changes once.
+    /// Nodes with data that may move go last, so that it finds a node that has rebooted, and moves only once. Otherwise,
+    /// nodes without a master go first, and the leader last, so that leadership changes once.
     #[must_use]
-    pub fn order_of(&self, node: &Node) -> impl Ord + use<> {
+    pub fn order_of(&self, node: &Node, options: RebootOptions) -> impl Ord + use<> {
         let leads = self.masters.iter().any(|master| master.is_leader && master.is_on(node));
-        (self.has_master(node), leads, node.description.name.clone())
+        (self.has_movable_data(node, options), self.has_master(node), leads, node.description.name.clone())
     }
 
     /// Queues each node at most once per window, even if it is skipped, canceled or still requires a reboot.
@@ -72,27 +76,26 @@ impl RebootPlanner<'_> {
         });
         let nodes: Vec<_> = due.map(|node| node.id).collect();
         let allow_interruption = config.allow_interruption.unwrap_or_default();
-        let options = RebootOptions { allow_interruption, force: false, scheduled: true };
+        let options = RebootOptions { allow_interruption, scheduled: true, ..RebootOptions::default() };
         (!nodes.is_empty()).then_some(MaintenanceCommand::Queue { nodes, options })
     }
 
-    fn progress(&self) -> Option<RebootProgress> {
+    fn progress(&self) -> Option<CommandKind> {
         // A blocked node keeps its turn, because its timeout is running.
-        let turn = |node: &&Node| (node.reboot().map(|one| one.message.is_empty()), self.order_of(node));
+        let turn = |node: &&Node| node.reboot().map(|one| (one.message.is_empty(), self.order_of(node, one.options)));
         let queued = self.state.nodes().map(AsRef::as_ref).filter(|node| node.reboot().is_some());
         let node = self.state.rebooting_node().or_else(|| queued.min_by_key(turn))?;
         let reboot = node.reboot()?;
         let (step, message) = self.transition(node, reboot);
         let stalled = matches!(step, RebootStep::Rebooting | RebootStep::Recovering)
             && node.expected_back_by().is_some_and(|by| by <= self.now);
-        let has_changed = (step, &message, stalled) != (reboot.step, &reboot.message, reboot.stalled);
-        has_changed.then_some(RebootProgress {
-            node: node.id,
-            drawn_from: node.modified_revision,
-            step,
-            message,
-            stalled,
-        })
+        if (step, &message, stalled) != (reboot.step, &reboot.message, reboot.stalled) {
+            let progress = RebootProgress { node: node.id, drawn_from: node.modified_revision, step, message, stalled };
+            return Some(CommandKind::Maintenance(MaintenanceCommand::Advance(progress)));
+        }
+        let verdict = (message == MOVE_IS_DUE).then(|| self.verdict(node, reboot.options))?;
+        let RebootVerdict::Move(steps) = verdict else { return None };
+        Some(self.start_moves(node, steps))
     }
 
     fn transition(&self, node: &Node, reboot: &Reboot) -> Transition {
@@ -109,17 +112,17 @@ impl RebootPlanner<'_> {
             RebootStep::Queued if reboot.boot != machine.boot => {
                 (RebootStep::Skipped, "its agent changed its version after the request".to_owned())
             }
-            RebootStep::Queued => self.pass_gate(node, reboot, RebootStep::Leaving),
+            RebootStep::Queued => self.follow_moves(node).unwrap_or_else(|| self.pass_gate(node, reboot, RebootStep::Leaving)),
             // A drain stops global services, which may be the targets of a load balancer.
             RebootStep::Leaving if self.state.has_left_traffic(node.id, self.now) => {
                 self.pass_gate(node, reboot, RebootStep::Draining)
             }
             RebootStep::Leaving => match self.state.entry_point_problem(node) {
-                Some(problem) => self.wait(reboot, format!("the entry point still leads to it: {problem}")),
+                Some(problem) => self.wait(node, reboot, format!("the entry point still leads to it: {problem}")),
                 None => (RebootStep::Leaving, String::new()),
             },
             RebootStep::Draining => match self.unfinished_drain(node) {
-                Some(reason) => self.wait(reboot, reason),
+                Some(reason) => self.wait(node, reboot, reason),
                 None => self.pass_gate(node, reboot, RebootStep::Rebooting),
             },
             _ if !machine.reboot_error.is_empty() && !machine.shutting_down => {
@@ -132,13 +135,15 @@ impl RebootPlanner<'_> {
     fn pass_gate(&self, node: &Node, reboot: &Reboot, next: RebootStep) -> Transition {
         match self.verdict(node, reboot.options) {
             RebootVerdict::Proceed => (next, String::new()),
-            RebootVerdict::Wait(reason) => self.wait(reboot, reason),
+            RebootVerdict::Move(_) => self.wait(node, reboot, MOVE_IS_DUE.to_owned()),
+            RebootVerdict::Wait(reason) => self.wait(node, reboot, reason),
             RebootVerdict::Skip(reason) => (RebootStep::Skipped, reason),
         }
     }
 
-    fn wait(&self, reboot: &Reboot, reason: String) -> Transition {
-        if reboot.message.is_empty() || self.now < reboot.step_at + WAIT_LIMIT {
+    fn wait(&self, node: &Node, reboot: &Reboot, reason: String) -> Transition {
+        let moved_at = self.moves_of(node).and_then(|operation| operation.finished_at).unwrap_or_default();
+        if reboot.message.is_empty() || self.now < reboot.step_at.max(moved_at) + WAIT_LIMIT {
             return (reboot.step, reason);
         }
         (RebootStep::Skipped, format!("after {} minutes, {reason}", WAIT_LIMIT.as_secs() / 60))

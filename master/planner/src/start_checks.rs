@@ -94,11 +94,11 @@ pub fn services_on(state: &ClusterState, node: NodeId) -> Vec<&Service> {
     running.chain(services_with_data(state, node)).collect()
 }
 
-/// The services that may soon be restored on another node, because theirs does not respond.
+/// The services that may soon continue on another node, because theirs does not respond or awaits a reboot.
 #[must_use]
 pub fn restore_candidates(state: &ClusterState) -> Vec<&Service> {
-    let absent: BTreeSet<_> =
-        state.nodes().filter(|node| node.liveness != Liveness::Ready).map(|node| node.id).collect();
+    let absent = state.nodes().filter(|node| node.liveness != Liveness::Ready || node.reboot().is_some());
+    let absent: BTreeSet<_> = absent.map(|node| node.id).collect();
     if absent.is_empty() {
         return Vec::new();
     }

@@ -108,6 +108,7 @@ impl VolumePlanner {
         let mut active: Vec<_> = self.tasks.active().collect();
         active.sort_by_key(|task| (!is_restore(task), task.created_at));
         self.adopt_orphan(id)
+            .or_else(|| self.cancel_needless_moves())
             .or_else(|| self.submit(id, VolumeWork::Replicate, self.due_replication()?).ok())
             .or_else(|| active.into_iter().find_map(|task| self.advance(task)))
             .or_else(|| self.advance_operations(id))

@@ -49,6 +49,7 @@ fn generate(root: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
         "ServiceSpec.autoscale",
         "ServiceSpec.backup",
         "ServiceSpec.sizing",
+        "ServiceSpec.image_updates",
     ] {
         configured = configured.boxed(format!(".skein.v1.{seldom}"));
     }

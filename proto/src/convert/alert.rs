@@ -10,7 +10,7 @@ use skein_common::{
     },
 };
 
-use super::{duration_to_wire, field_reader::FieldReader, mirrored::WireEnum as _};
+use super::{duration_to_wire, field_reader::FieldReader, mirrored::WireEnum as _, time::unless_zero};
 use crate::v1;
 
 /// Bounds the recursion. Validation rejects such deep routes anyway.
@@ -34,14 +34,8 @@ impl TryFrom<v1::AlertConfig> for AlertConfig {
             .filter_map(|(at, wire)| receiver(wire, &format!("receivers[{at}]"), &mut found))
             .collect();
         let route = route(wire.route.unwrap_or_default(), "route", 0, &mut found);
-        let config = Self {
-            labels: wire.labels.into_iter().collect(),
-            disabled: wire.disabled,
-            rules,
-            route,
-            receivers,
-            inhibit: wire.inhibit.into_iter().map(Into::into).collect(),
-        };
+        let config =
+            incoming!(wire => AlertConfig { labels, disabled, inhibit } with { rules, route, receivers });
         found.into_result(config)
     }
 }
@@ -51,16 +45,10 @@ fn duration(wire: Option<prost_types::Duration>, field: String, found: &mut Viol
 }
 
 fn rule(wire: v1::AlertRule, field: &str, found: &mut Violations) -> AlertRule {
-    AlertRule {
-        name: wire.name,
-        expr: wire.expr,
-        hold: duration(wire.hold, format!("{field}.for"), found).unwrap_or_default(),
-        keep_firing: duration(wire.keep_firing, format!("{field}.keep_firing_for"), found)
-            .unwrap_or_default(),
-        severity: wire.severity,
-        labels: wire.labels.into_iter().collect(),
-        annotations: wire.annotations.into_iter().collect(),
-    }
+    let hold = duration(wire.hold, format!("{field}.for"), found).unwrap_or_default();
+    let keep_firing =
+        duration(wire.keep_firing, format!("{field}.keep_firing_for"), found).unwrap_or_default();
+    incoming!(wire => AlertRule { name, expr, severity, labels, annotations } with { hold, keep_firing })
 }
 
 fn route(wire: v1::AlertRoute, field: &str, depth: usize, found: &mut Violations) -> AlertRouteSpec {
@@ -86,17 +74,15 @@ fn route(wire: v1::AlertRoute, field: &str, depth: usize, found: &mut Violations
 fn receiver(wire: v1::AlertReceiver, field: &str, found: &mut Violations) -> Option<AlertReceiverSpec> {
     use v1::alert_receiver::Kind;
     let timeout = duration(wire.timeout, format!("{field}.timeout"), found);
-    let ordered =
-        |headers: std::collections::HashMap<String, String>| headers.into_iter().collect::<BTreeMap<_, _>>();
     let kind = match wire.kind {
         Some(Kind::Webhook(one)) => {
             let format = ChatFormat::from_number(one.format);
             let format =
                 FieldReader { found }.known(&format!("{field}.webhook.format"), one.format, format)?;
-            ReceiverKind::Webhook { url: one.url, headers: ordered(one.headers), format }
+            ReceiverKind::Webhook { url: one.url, headers: one.headers.into_iter().collect(), format }
         }
         Some(Kind::Alertmanager(one)) => {
-            ReceiverKind::Alertmanager { urls: one.urls, headers: ordered(one.headers) }
+            ReceiverKind::Alertmanager { urls: one.urls, headers: one.headers.into_iter().collect() }
         }
         Some(Kind::Email(one)) => ReceiverKind::Email(email(one, &format!("{field}.email"), found)),
         Some(Kind::Exec(one)) => ReceiverKind::Exec { command: one.command },
@@ -116,41 +102,24 @@ fn receiver(wire: v1::AlertReceiver, field: &str, found: &mut Violations) -> Opt
 fn email(wire: v1::EmailReceiver, field: &str, found: &mut Violations) -> EmailTarget {
     let security = Option::<EmailSecurity>::from(wire.security()).unwrap_or(EmailSecurity::StartTls);
     let port = FieldReader { found }.port(&format!("{field}.port"), wire.port);
-    EmailTarget {
-        host: wire.host,
+    incoming!(wire => EmailTarget { host, from, to, username, password_file, password_secret } with {
         port,
         security,
-        from: wire.from,
-        to: wire.to,
-        username: wire.username,
-        password_file: wire.password_file,
-        password_secret: wire.password_secret,
-    }
+    })
 }
 
 outgoing! {
-    AlertConfig => v1::AlertConfig { disabled, inhibit }
+    AlertConfig => v1::AlertConfig { labels, disabled, inhibit }
     to_wire(config) {
-        labels: config.labels.clone().into_iter().collect(),
         rules: config.rules.iter().map(Into::into).collect(),
         route: Some((&config.route).into()),
         receivers: config.receivers.iter().map(Into::into).collect(),
     }
 }
 
-impl From<&AlertRule> for v1::AlertRule {
-    fn from(rule: &AlertRule) -> Self {
-        let given = |duration: Duration| (!duration.is_zero()).then(|| duration_to_wire(duration));
-        Self {
-            name: rule.name.clone(),
-            expr: rule.expr.clone(),
-            hold: given(rule.hold),
-            keep_firing: given(rule.keep_firing),
-            severity: rule.severity.clone(),
-            labels: rule.labels.clone().into_iter().collect(),
-            annotations: rule.annotations.clone().into_iter().collect(),
-        }
-    }
+outgoing! {
+    AlertRule => v1::AlertRule { name, expr, severity, labels, annotations }
+    to_wire(rule) { hold: unless_zero(rule.hold), keep_firing: unless_zero(rule.keep_firing) }
 }
 
 outgoing! {

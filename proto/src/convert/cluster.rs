@@ -8,11 +8,11 @@ use skein_common::{
         VolumeBackupConfig,
     },
     logs::LogsConfig,
+    omit_defaults::is_default,
 };
 
 use super::{
-    duration_from_wire,
-    field_reader::{self, FieldReader},
+    field_reader::{self, FieldReader, setting},
     maintenance,
     mirrored::{WireEnum, unless_default},
     networking,
@@ -24,35 +24,23 @@ impl TryFrom<v1::ClusterConfig> for ClusterConfig {
 
     fn try_from(wire: v1::ClusterConfig) -> Result<Self, Violations> {
         let mut found = Violations::default();
-        let scheduling = wire.scheduling.map(|wire| scheduling(&mut found, wire)).unwrap_or_default();
-        let networking =
-            wire.networking.map(|wire| networking::of_cluster(&mut found, &wire)).unwrap_or_default();
-        let pools = wire.pools.map(|wire| super::pool::config(&mut found, &wire)).unwrap_or_default();
-        let maintenance = maintenance::config(&mut found, wire.maintenance, wire.traffic);
-        let monitoring = wire.monitoring.map(|wire| monitoring(&mut found, &wire)).unwrap_or_default();
-        let logs = LogsConfig::try_from(wire.logs.unwrap_or_default());
-        let logs = logs.map_err(|error| found.add("config.logs.keep", error.to_string())).unwrap_or_default();
-        let volume_backups = wire.volume_backups.map(VolumeBackupConfig::from).unwrap_or_default();
-        let sizing = wire.sizing.unwrap_or_default().into();
-        let allow_host_access = wire.containers.is_some_and(|wire| wire.host_access());
-        let public_addresses = wire.api.unwrap_or_default().public_addresses;
-        let (acme, console) = (wire.acme.unwrap_or_default().into(), wire.console.unwrap_or_default().into());
-        let entry_point = entry_point(&mut found, wire.entry_point.unwrap_or_default());
         let config = Self {
-            entry_point,
-            scheduling,
-            allow_host_access,
+            scheduling: wire.scheduling.map(|wire| scheduling(&mut found, wire)).unwrap_or_default(),
+            networking: networking::of_cluster(&mut found, &wire.networking.unwrap_or_default()),
+            pools: super::pool::config(&mut found, &wire.pools.unwrap_or_default()),
+            maintenance: maintenance::config(&mut found, wire.maintenance, wire.traffic),
+            monitoring: wire.monitoring.map(|wire| monitoring(&mut found, &wire)).unwrap_or_default(),
+            logs: LogsConfig::try_from(wire.logs.unwrap_or_default())
+                .map_err(|error| found.add("config.logs.keep", error.to_string()))
+                .unwrap_or_default(),
+            entry_point: entry_point(&mut found, wire.entry_point.unwrap_or_default()),
+            volume_backups: wire.volume_backups.map(VolumeBackupConfig::from).unwrap_or_default(),
+            sizing: wire.sizing.unwrap_or_default().into(),
+            allow_host_access: wire.containers.is_some_and(|wire| wire.host_access()),
             fail_on_unhealthy_dependency: wire.compose.and_then(|wire| wire.fail_on_unhealthy_dependency),
-            public_addresses,
-            networking,
-            pools,
-            maintenance,
-            sizing,
-            logs,
-            monitoring,
-            acme,
-            console,
-            volume_backups,
+            public_addresses: wire.api.unwrap_or_default().public_addresses,
+            acme: wire.acme.unwrap_or_default().into(),
+            console: wire.console.unwrap_or_default().into(),
         };
         found.0.extend(config.violations().0);
         found.into_result(config)
@@ -70,11 +58,8 @@ fn scheduling(found: &mut Violations, wire: v1::SchedulingConfig) -> SchedulingC
 }
 
 fn monitoring(found: &mut Violations, wire: &v1::MonitoringConfig) -> MonitoringConfig {
-    let mut duration = |field: &'static str, wire: Option<prost_types::Duration>| {
-        duration_from_wire(field, wire?).map_err(|error| found.add(field, error.to_string())).ok()
-    };
-    let interval = duration("config.monitoring.interval", wire.interval);
-    let keep = duration("config.monitoring.keep", wire.keep);
+    let interval = setting(found, "config.monitoring.interval", wire.interval);
+    let keep = setting(found, "config.monitoring.keep", wire.keep);
     // A value that is too large becomes 0, which validation rejects.
     let agent_port = wire.agent_port.map(|port| u16::try_from(port).unwrap_or(0));
     let sampling = FieldReader { found }.variant("config.monitoring.sampling", wire.sampling);
@@ -82,13 +67,8 @@ fn monitoring(found: &mut Violations, wire: &v1::MonitoringConfig) -> Monitoring
 }
 
 fn entry_point(found: &mut Violations, wire: v1::EntryPointConfig) -> EntryPointConfig {
-    let v1::EntryPointConfig { provider, names, options, secret, ttl, private } = wire;
-    let field = "config.entry_point.ttl";
-    let ttl = ttl.and_then(|ttl| {
-        duration_from_wire(field, ttl).map_err(|error| found.add(field, error.to_string())).ok()
-    });
-    let [provider, secret] = [provider, secret].map(|text| Some(text).filter(|text| !text.is_empty()));
-    EntryPointConfig { provider, names, options, secret, ttl, private }
+    let ttl = setting(found, "config.entry_point.ttl", wire.ttl);
+    incoming!(wire => EntryPointConfig { provider, names, options, secret, private } with { ttl })
 }
 
 outgoing!(EntryPointConfig => v1::EntryPointConfig { provider, names, options, secret, ttl, private });
@@ -110,16 +90,8 @@ fn weights(found: &mut Violations, wire: &v1::ScoreWeights) -> ScoreWeights {
 }
 
 fn rebalance(found: &mut Violations, wire: &v1::RebalanceConfig) -> RebalanceConfig {
-    let interval = wire.interval.and_then(|interval| {
-        let field = "config.scheduling.rebalance.interval";
-        duration_from_wire(field, interval).map_err(|error| found.add(field, error.to_string())).ok()
-    });
-    RebalanceConfig {
-        enabled: wire.enabled,
-        interval,
-        min_gain_percent: wire.min_gain_percent,
-        max_moves: wire.max_moves,
-    }
+    let interval = setting(found, "config.scheduling.rebalance.interval", wire.interval);
+    incoming!(wire => RebalanceConfig { enabled, min_gain_percent, max_moves } with { interval })
 }
 
 impl From<&ClusterConfig> for v1::ClusterConfig {
@@ -137,7 +109,8 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
             networking: Some((&config.networking).into()),
             pools: limit.map(|limit| v1::PoolsConfig { max_hourly_cost: limit.to_string() }),
             traffic: maintenance::traffic_to_wire(&config.maintenance),
-            maintenance: maintenance::config_to_wire(&config.maintenance),
+            maintenance: Some(v1::MaintenanceConfig::from(&config.maintenance))
+                .filter(|wire| !is_default(wire)),
             monitoring: unless_default(&config.monitoring),
             acme: unless_default(&config.acme),
             console: unless_default(&config.console),
@@ -181,28 +154,15 @@ mirror!(VolumeBackupConfig <=> v1::VolumeBackupConfig {
 
 impl From<v1::RebalanceGoal> for RebalanceGoal {
     fn from(wire: v1::RebalanceGoal) -> Self {
-        match wire {
-            v1::RebalanceGoal::Unspecified | v1::RebalanceGoal::Even => Self::Even,
-            v1::RebalanceGoal::Consolidate => Self::Consolidate,
-        }
+        Option::<Self>::from(wire).unwrap_or_default()
     }
 }
 
-impl From<RebalanceGoal> for v1::RebalanceGoal {
-    fn from(goal: RebalanceGoal) -> Self {
-        match goal {
-            RebalanceGoal::Even => Self::Even,
-            RebalanceGoal::Consolidate => Self::Consolidate,
-        }
-    }
-}
+mirror_enum!(RebalanceGoal <=> v1::RebalanceGoal { Even, Consolidate });
 
 outgoing! {
-    RebalanceRun => v1::RebalanceRun { cause, started_at, moves }
-    to_wire(run) {
-        goal: v1::RebalanceGoal::from(run.goal).into(),
-        service_id: run.service.map(|service| service.to_string()).unwrap_or_default(),
-    }
+    RebalanceRun => v1::RebalanceRun { goal, cause, started_at, moves }
+    to_wire(run) { service_id: run.service.map(|service| service.to_string()).unwrap_or_default() }
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Conversions of the endpoints that the leader sends to a node's balancer.
 
-use std::net::Ipv4Addr;
-
 use skein_common::{
     ServiceId, Violations,
     endpoint::{BalancedPort, Endpoint, EndpointPlace, EndpointsUpdate, RefusedEndpoints, ServiceEndpoints},
@@ -10,7 +8,7 @@ use skein_common::{
 use super::{
     InvalidMessage,
     field_reader::FieldReader,
-    parse, port,
+    parse,
     service::{balance::balance_policy, route::routes},
 };
 use crate::v1;
@@ -77,55 +75,32 @@ impl TryFrom<v1::ServiceEndpoints> for ServiceEndpoints {
         let routes = routes(&mut FieldReader { found: &mut found }, "routes", listed);
         let (policy, routes) =
             found.into_result((policy, routes)).map_err(|found| InvalidMessage::invalid("policy", found))?;
-        Ok(Self {
+        let address = Some(&wire.virtual_address).filter(|text| !text.is_empty());
+        Ok(incoming!(wire => ServiceEndpoints { stack, aliases, route_keys_on_disk, port_claim } with {
             service: parse("service_id", &wire.service_id)?,
             name: wire.service_name,
-            stack: wire.stack,
-            aliases: wire.aliases,
-            route_keys_on_disk: wire.route_keys_on_disk,
-            port_claim: wire.port_claim,
-            address: address(&wire.virtual_address)?,
-            policy,
+            address: address.map(|text| parse("virtual_address", text)).transpose()?,
             ports: wire.ports.into_iter().map(BalancedPort::try_from).collect::<Result<_, _>>()?,
+            policy,
             routes,
-        })
+        }))
     }
 }
 
-fn address(text: &str) -> Result<Option<Ipv4Addr>, InvalidMessage> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    text.parse().map(Some).map_err(|error| InvalidMessage::invalid("virtual_address", error))
-}
-
-field!(Endpoint, v1::BalancedEndpoint, |endpoint| endpoint.into(), |_name, wire| wire.try_into());
 mirror_checked!(BalancedPort <=> v1::BalancedPort {
     container_port, protocol, published as published_port, endpoints,
 });
 
-outgoing! {
-    Endpoint => v1::BalancedEndpoint { instance as instance_id, host, port, weight }
+mirror_checked! {
+    Endpoint <=> v1::BalancedEndpoint { instance as instance_id, host, port, weight }
     to_wire(endpoint) {
         node_id: endpoint.place.as_ref().map(|place| place.node.to_string()).unwrap_or_default(),
         zone: endpoint.place.as_ref().map(|place| place.zone.clone()).unwrap_or_default(),
     }
-}
-
-impl TryFrom<v1::BalancedEndpoint> for Endpoint {
-    type Error = InvalidMessage;
-
-    fn try_from(wire: v1::BalancedEndpoint) -> Result<Self, InvalidMessage> {
-        let place = match wire.node_id.as_str() {
+    from_wire(wire) {
+        place: match wire.node_id.as_str() {
             "" => None,
             node => Some(EndpointPlace { node: parse("node_id", node)?, zone: wire.zone }),
-        };
-        Ok(Self {
-            instance: parse("instance_id", &wire.instance_id)?,
-            host: wire.host,
-            port: port("port", wire.port)?,
-            weight: wire.weight,
-            place,
-        })
+        },
     }
 }

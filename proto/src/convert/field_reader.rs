@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, str::FromStr, time::Duration};
 
-use skein_common::Violations;
+use skein_common::{Violations, network::cidr::Cidr};
 
 use super::{duration_from_wire, mirrored::WireEnum};
 
@@ -13,13 +13,7 @@ pub(super) struct FieldReader<'a> {
 
 impl FieldReader<'_> {
     pub(super) fn duration(&mut self, field: &str, wire: Option<prost_types::Duration>) -> Option<Duration> {
-        wire.and_then(|wire| match duration_from_wire("", wire) {
-            Ok(duration) => Some(duration),
-            Err(error) => {
-                self.found.add(field, error.reason());
-                None
-            }
-        })
+        duration_from_wire("", wire?).map_err(|error| self.found.add(field, error.reason())).ok()
     }
 
     pub(super) fn port(&mut self, field: &str, number: u32) -> u16 {
@@ -28,6 +22,14 @@ impl FieldReader<'_> {
             // Prevents a second violation for a missing port.
             u16::MAX
         })
+    }
+
+    pub(super) fn ranges(&mut self, field: &str, texts: &[String]) -> Vec<Cidr> {
+        let ranges = texts.iter().enumerate().filter_map(|(position, text)| {
+            let field = format!("{field}[{position}]");
+            text.parse::<Cidr>().map_err(|error| self.found.add(field, format!("{text:?}: {error}"))).ok()
+        });
+        ranges.collect()
     }
 
     /// `None` = the value is unspecified, or is unknown, which is a violation.
@@ -43,6 +45,15 @@ impl FieldReader<'_> {
     ) -> Option<T> {
         value.map_err(|_| self.found.add(field, format!("{number} is not a valid enum value"))).ok()
     }
+}
+
+/// Reads a duration in the settings of the cluster or of a pool, whose violations repeat the field in their text.
+pub(super) fn setting(
+    found: &mut Violations,
+    field: &'static str,
+    wire: Option<prost_types::Duration>,
+) -> Option<Duration> {
+    duration_from_wire(field, wire?).map_err(|error| found.add(field, error.to_string())).ok()
 }
 
 /// Returns `None` and adds a violation when the text cannot be parsed.

@@ -1,7 +1,7 @@
 //! Conversions of instances: phases, desired states and observations.
 
 use skein_common::{
-    InstanceId, Timestamp,
+    InstanceId,
     cause::recorded,
     instance::{
         AttemptProgress, DesiredState, InstanceCause, InstancePhase, InstanceReport, MAX_LISTENED_PORTS,
@@ -12,7 +12,7 @@ use skein_common::{
 
 use super::{
     InvalidMessage,
-    mirrored::{WireEnum, checked},
+    mirrored::{WireEnum, checked, unless_default},
     parse, required, timestamp_from_wire, timestamp_to_wire,
 };
 use crate::v1;
@@ -31,7 +31,8 @@ mirror_checked!(ObservedProcess <=> v1::ObservedProcess { started_at, is_checked
 mirror_checked!(PortBinding <=> v1::PortBinding { container_port, host_port, protocol, public });
 field!(ReadinessCounter, u32, |counter| counter.0, |wire| ReadinessCounter(wire));
 field!(InstanceReport, v1::InstanceReport, |report| report.into(), |_name, wire| wire.try_into());
-field!(ReportedRestarts, Option<v1::Restarts>, |restarts| restarts_to_wire(restarts), |_name, wire| {
+// Absent when there were no restarts, which is the usual case.
+field!(ReportedRestarts, Option<v1::Restarts>, |restarts| unless_default(restarts), |_name, wire| {
     wire.map(ReportedRestarts::try_from).transpose().map(Option::unwrap_or_default)
 });
 
@@ -92,34 +93,15 @@ impl v1::Observed {
     }
 }
 
-/// Absent when there were no restarts, which is the usual case.
-fn restarts_to_wire(restarts: &ReportedRestarts) -> Option<v1::Restarts> {
-    (*restarts != ReportedRestarts::default()).then(|| v1::Restarts {
-        total: restarts.total,
-        streak: restarts.streak,
-        in_window: restarts.in_window,
+mirror_checked! {
+    ReportedRestarts <=> v1::Restarts { total, streak, in_window, interrupted }
+    to_wire(restarts) {
         recent: restarts.recent.iter().copied().map(timestamp_to_wire).collect(),
         not_before: Some(timestamp_to_wire(restarts.not_before)),
-        interrupted: restarts.interrupted,
-    })
-}
-
-impl TryFrom<v1::Restarts> for ReportedRestarts {
-    type Error = InvalidMessage;
-
-    fn try_from(wire: v1::Restarts) -> Result<Self, InvalidMessage> {
-        let recent = wire.recent.into_iter().take(Self::KEPT);
-        Ok(Self {
-            total: wire.total,
-            streak: wire.streak,
-            in_window: wire.in_window,
-            recent: recent.map(|at| timestamp_from_wire("restarts.recent", at)).collect::<Result<_, _>>()?,
-            not_before: match wire.not_before {
-                Some(at) => timestamp_from_wire("restarts.not_before", at)?,
-                None => Timestamp::default(),
-            },
-            interrupted: wire.interrupted,
-        })
+    }
+    from_wire(wire) {
+        recent: checked("restarts.recent", Vec::from_iter(wire.recent.into_iter().take(Self::KEPT)))?,
+        not_before: timestamp_from_wire("restarts.not_before", wire.not_before.unwrap_or_default())?,
     }
 }
 

@@ -5,7 +5,7 @@ use skein_common::metric::load::{
     RequestCounts, ResultCounts,
 };
 
-use super::{duration_from_wire, duration_to_wire};
+use super::{duration_from_wire, time::unless_zero};
 use crate::v1;
 
 mirror_checked!(LoadReport <=> v1::LoadReport { at, interval, ports } in "load.");
@@ -23,7 +23,7 @@ field!(RequestCounts, Option<v1::LoadCounts>, |counts| Some(counts.into()), |wir
 
 mirror_checked! {
     EjectionStatus <=> v1::InstanceOut { cause } in "load.out."
-    to_wire(out) { remaining: (!out.remaining.is_zero()).then(|| duration_to_wire(out.remaining)) }
+    to_wire(out) { remaining: unless_zero(out.remaining) }
     from_wire(wire) {
         remaining: duration_from_wire("load.out.remaining", wire.remaining.unwrap_or_default())?,
     }

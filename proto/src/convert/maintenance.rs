@@ -6,7 +6,7 @@ use skein_common::{
     node::maintenance::{MachineOrders, MachineStatus, RebootStep},
 };
 
-use super::{duration_from_wire, duration_to_wire};
+use super::{duration_from_wire, duration_to_wire, field_reader::setting};
 use crate::v1;
 
 /// The status is written to the Raft log.
@@ -41,30 +41,16 @@ pub(super) fn config(
     traffic: Option<v1::TrafficConfig>,
 ) -> MaintenanceConfig {
     let wire = wire.unwrap_or_default();
-    let mut duration = |field, wire: Option<_>| {
-        duration_from_wire(field, wire?).map_err(|error| found.add(field, error.to_string())).ok()
-    };
-    let text = |text: String| Some(text).filter(|text| !text.is_empty());
-    MaintenanceConfig {
-        schedule: text(wire.schedule),
-        time_zone: text(wire.time_zone),
-        window: duration("config.maintenance.window", wire.window),
-        allow_interruption: wire.allow_interruption,
-        settle_time: duration("config.maintenance.settle_time", wire.settle_time),
-        leave_delay: duration("config.traffic.leave_delay", traffic.unwrap_or_default().leave_delay),
-    }
+    incoming!(wire => MaintenanceConfig { schedule, time_zone, allow_interruption } with {
+        window: setting(found, "config.maintenance.window", wire.window),
+        settle_time: setting(found, "config.maintenance.settle_time", wire.settle_time),
+        leave_delay: setting(found, "config.traffic.leave_delay", traffic.unwrap_or_default().leave_delay),
+    })
 }
 
-pub(super) fn config_to_wire(config: &MaintenanceConfig) -> Option<v1::MaintenanceConfig> {
-    let wire = v1::MaintenanceConfig {
-        schedule: config.schedule.clone().unwrap_or_default(),
-        time_zone: config.time_zone.clone().unwrap_or_default(),
-        window: config.window.map(duration_to_wire),
-        allow_interruption: config.allow_interruption,
-        settle_time: config.settle_time.map(duration_to_wire),
-    };
-    (wire != v1::MaintenanceConfig::default()).then_some(wire)
-}
+outgoing!(MaintenanceConfig => v1::MaintenanceConfig {
+    schedule, time_zone, window, allow_interruption, settle_time,
+});
 
 pub(super) fn traffic_to_wire(config: &MaintenanceConfig) -> Option<v1::TrafficConfig> {
     config.leave_delay.map(|delay| v1::TrafficConfig { leave_delay: Some(duration_to_wire(delay)) })

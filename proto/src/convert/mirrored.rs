@@ -190,6 +190,13 @@ macro_rules! outgoing {
     };
 }
 
+/// A struct literal that moves the listed fields out of a message. Every value of those must be valid.
+macro_rules! incoming {
+    ($wire:ident => $domain:ident { $($field:ident),* $(,)? } with { $($own:tt)* }) => {
+        $domain { $($field: $crate::convert::mirrored::unchecked($wire.$field),)* $($own)* }
+    };
+}
+
 // These three take the last of their names, which is the one after `as` if there is one.
 macro_rules! wire_field {
     ($wire:ident, $name:ident) => {
@@ -224,9 +231,6 @@ field!(u64, u64, |value| *value, |wire| wire);
 field!(i64, i64, |value| *value, |wire| wire);
 field!(String, String, |text| text.clone(), |wire| wire);
 field!(BTreeSet<String>, Vec<String>, |set| set.iter().cloned().collect(), |wire| wire.into_iter().collect());
-field!(BTreeMap<String, String>, HashMap<String, String>, |map| map.clone().into_iter().collect(), |wire| {
-    wire.into_iter().collect()
-});
 
 // An empty string and the number 0 mean that the value is absent.
 field!(Option<String>, String, |text| text.clone().unwrap_or_default(), |wire| {
@@ -288,6 +292,18 @@ impl<T: Field<W>, W> Field<Vec<W>> for Vec<T> {
             all.push(T::from_wire(name, one)?);
         }
         Ok(all)
+    }
+}
+
+impl<T: Field<W>, W> Field<HashMap<String, W>> for BTreeMap<String, T> {
+    type Error = T::Error;
+
+    fn to_wire(&self) -> HashMap<String, W> {
+        self.iter().map(|(key, value)| (key.clone(), T::to_wire(value))).collect()
+    }
+
+    fn from_wire(name: &'static str, wire: HashMap<String, W>) -> Result<Self, T::Error> {
+        wire.into_iter().map(|(key, value)| T::from_wire(name, value).map(|value| (key, value))).collect()
     }
 }
 

@@ -21,15 +21,9 @@ pub(super) fn of_service(reader: &mut FieldReader<'_>, wire: v1::ServiceNetworki
         external,
     };
     let networks = wire.networks.into_iter().map(attachment).collect();
-    ServiceNetworking {
-        networks,
-        host: wire.host,
-        dnsrr: wire.dnsrr,
-        ipv6: wire.ipv6,
-        path,
-        routed: false,
-        needs_internet: wire.needs_internet,
-    }
+    incoming!(wire => ServiceNetworking { host, dnsrr, ipv6, needs_internet } with {
+        networks, path, routed: false,
+    })
 }
 
 /// Omits what the state machine has filled in, so that a stored spec equals the one that the user sent.

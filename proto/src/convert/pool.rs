@@ -13,7 +13,7 @@ use skein_common::{
     },
 };
 
-use super::{duration_from_wire, duration_to_wire, timestamp_to_wire};
+use super::{duration_to_wire, field_reader::setting, mirrored::unless_default, timestamp_to_wire};
 use crate::v1::{self, pool_provider::Provider};
 
 mirror!(ExecProvider <=> v1::ExecProvider { create, delete, list, environment });
@@ -43,19 +43,12 @@ impl TryFrom<v1::PoolSpec> for PoolSpec {
                 ProviderSpec::Static
             }
         };
-        let spec = Self {
-            name: wire.name,
+        let spec = incoming!(wire => PoolSpec { name, min, max, priority, cost_milli, package, limits } with {
             provider,
-            min: wire.min,
-            max: wire.max,
             template: wire.template.map(|wire| template(&mut found, wire)).unwrap_or_default(),
-            priority: wire.priority,
-            cost_milli: wire.cost_milli,
             exact_cost: wire.cost_micro.map(HourlyCost),
-            package: wire.package.map(Into::into),
-            limits: wire.limits.unwrap_or_default().into(),
             pace: wire.pace.map(|wire| pace(&mut found, &wire)).unwrap_or_default(),
-        };
+        });
         found.0.extend(spec.violations().0);
         found.into_result(spec)
     }
@@ -76,62 +69,48 @@ fn template(found: &mut Violations, wire: v1::NodeTemplate) -> NodeTemplate {
             Err(error) => found.add(format!("spec.template.generic[{position}]"), error.to_string()),
         }
     }
-    NodeTemplate {
-        capacity: wire.capacity.unwrap_or_default().into(),
-        reserved: wire.reserved.unwrap_or_default().into(),
-        labels: wire.labels.into_iter().collect(),
-        generic,
-        platform: Platform { os: wire.os, arch: wire.arch },
-    }
+    let platform = Platform { os: wire.os, arch: wire.arch };
+    incoming!(wire => NodeTemplate { capacity, reserved, labels } with { generic, platform })
 }
 
 fn pace(found: &mut Violations, wire: &v1::PoolPace) -> PoolPace {
-    let mut read = |field: &'static str, given: Option<prost_types::Duration>| -> Option<Duration> {
-        let read = duration_from_wire(field, given?);
-        read.map_err(|error| found.add(field, error.to_string())).ok()
-    };
     PoolPace {
-        cooldown: read("spec.pace.cooldown", wire.cooldown),
-        quiet: read("spec.pace.quiet", wire.quiet),
-        provision_timeout: read("spec.pace.provision_timeout", wire.provision_timeout),
-        call_timeout: read("spec.pace.call_timeout", wire.call_timeout),
-        backoff: read("spec.pace.backoff", wire.backoff),
+        cooldown: setting(found, "spec.pace.cooldown", wire.cooldown),
+        quiet: setting(found, "spec.pace.quiet", wire.quiet),
+        provision_timeout: setting(found, "spec.pace.provision_timeout", wire.provision_timeout),
+        call_timeout: setting(found, "spec.pace.call_timeout", wire.call_timeout),
+        backoff: setting(found, "spec.pace.backoff", wire.backoff),
         headroom_percent: wire.headroom_percent,
-        repair_after: read("spec.pace.repair_after", wire.repair_after),
-        billing_period: read("spec.pace.billing_period", wire.billing_period),
+        repair_after: setting(found, "spec.pace.repair_after", wire.repair_after),
+        billing_period: setting(found, "spec.pace.billing_period", wire.billing_period),
     }
 }
 
-impl From<&PoolSpec> for v1::PoolSpec {
-    fn from(spec: &PoolSpec) -> Self {
-        let provider = match &spec.provider {
-            ProviderSpec::Static => Provider::Static(v1::StaticProvider {}),
-            ProviderSpec::Exec(settings) => Provider::Exec(settings.into()),
-            ProviderSpec::ExternalGrpc(settings) => Provider::ExternalGrpc(settings.into()),
-            ProviderSpec::Hetzner(settings) => Provider::Hetzner(settings.into()),
-        };
-        let (template, limits, pace) = (&spec.template, spec.limits, spec.pace);
-        Self {
-            name: spec.name.clone(),
-            provider: Some(v1::PoolProvider { provider: Some(provider) }),
-            min: spec.min,
-            max: spec.max,
-            template: (*template != NodeTemplate::default()).then(|| v1::NodeTemplate {
-                capacity: Some(template.capacity.into()),
-                reserved: Some(template.reserved.into()),
-                labels: template.labels.clone().into_iter().collect(),
-                generic: template.generic.iter().map(v1::GenericResource::from).collect(),
-                os: template.platform.os.clone(),
-                arch: template.platform.arch.clone(),
-            }),
-            priority: spec.priority,
-            cost_milli: spec.cost_milli,
-            cost_micro: spec.exact_cost.map(|cost| cost.0),
-            package: spec.package.as_ref().map(Into::into),
-            limits: (limits != PoolLimits::default()).then(|| limits.into()),
-            pace: (pace != PoolPace::default()).then(|| pace.into()),
+impl From<&ProviderSpec> for Provider {
+    fn from(spec: &ProviderSpec) -> Self {
+        match spec {
+            ProviderSpec::Static => Self::Static(v1::StaticProvider {}),
+            ProviderSpec::Exec(settings) => Self::Exec(settings.into()),
+            ProviderSpec::ExternalGrpc(settings) => Self::ExternalGrpc(settings.into()),
+            ProviderSpec::Hetzner(settings) => Self::Hetzner(settings.into()),
         }
     }
+}
+
+outgoing! {
+    PoolSpec => v1::PoolSpec { name, min, max, priority, cost_milli, package }
+    to_wire(spec) {
+        provider: Some(v1::PoolProvider { provider: Some((&spec.provider).into()) }),
+        template: unless_default(&spec.template),
+        cost_micro: spec.exact_cost.map(|cost| cost.0),
+        limits: unless_default(&spec.limits),
+        pace: unless_default(&spec.pace),
+    }
+}
+
+outgoing! {
+    NodeTemplate => v1::NodeTemplate { capacity, reserved, labels, generic }
+    to_wire(template) { os: template.platform.os.clone(), arch: template.platform.arch.clone() }
 }
 
 outgoing! {
@@ -147,39 +126,26 @@ outgoing! {
     to_wire(action) { kind: action.kind.name().to_owned() }
 }
 
-/// Without the etag and what only the leader knows.
-impl From<&Pool> for v1::Pool {
-    fn from(pool: &Pool) -> Self {
-        Self {
-            id: pool.id.to_string(),
-            spec: Some(pool.spec.as_ref().into()),
-            nodes: pool.nodes.values().map(v1::PoolNode::from).collect(),
-            staying: pool.staying(),
-            manual: pool.manual.map(|manual| v1::PoolSize {
-                nodes: manual.nodes,
-                until: Some(timestamp_to_wire(manual.until)),
-            }),
-            last_grown_at: pool.last_grown_at.map(timestamp_to_wire),
-            last_shrunk_at: pool.last_shrunk_at.map(timestamp_to_wire),
-            failures: pool.failures,
-            retry_at: pool.retry_at.map(timestamp_to_wire),
-            trouble: pool.trouble.clone(),
-            start_time: pool.start_ms.map(|ms| duration_to_wire(Duration::from_millis(ms))),
-            note: String::new(),
-            created_at: Some(timestamp_to_wire(pool.created_at)),
-            created_revision: pool.created_revision.0,
-            modified_revision: pool.modified_revision.0,
-            etag: String::new(),
-            node_cost: pool.price().map(|cost| cost.to_string()).unwrap_or_default(),
-            hourly_cost: pool.cost().map(|cost| cost.to_string()).unwrap_or_default(),
-            node_capacity: pool.measured.as_ref().map(|measured| measured.capacity.into()),
-            obstacles: pool
-                .obstacles
-                .iter()
-                .map(|(kind, text)| (kind.name().to_owned(), text.clone()))
-                .collect(),
-            listed_at: None,
-        }
+// Without the etag and what only the leader knows.
+outgoing! {
+    Pool => v1::Pool { last_grown_at, last_shrunk_at, failures, retry_at, trouble, created_at }
+    to_wire(pool) {
+        id: pool.id.to_string(),
+        spec: Some(pool.spec.as_ref().into()),
+        nodes: pool.nodes.values().map(v1::PoolNode::from).collect(),
+        staying: pool.staying(),
+        manual: pool.manual.map(|manual| v1::PoolSize {
+            nodes: manual.nodes,
+            until: Some(timestamp_to_wire(manual.until)),
+        }),
+        start_time: pool.start_ms.map(|ms| duration_to_wire(Duration::from_millis(ms))),
+        created_revision: pool.created_revision.0,
+        modified_revision: pool.modified_revision.0,
+        node_cost: pool.price().map(|cost| cost.to_string()).unwrap_or_default(),
+        hourly_cost: pool.cost().map(|cost| cost.to_string()).unwrap_or_default(),
+        node_capacity: pool.measured.as_ref().map(|measured| measured.capacity.into()),
+        obstacles: pool.obstacles.iter().map(|(kind, text)| (kind.name().to_owned(), text.clone())).collect(),
+        ..Self::default()
     }
 }
 

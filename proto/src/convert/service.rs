@@ -12,16 +12,13 @@ mod route_rules;
 mod schedule;
 mod update;
 
-use std::time::Duration;
-
 use skein_common::{
-    FieldViolation, Resources, Violations,
-    config::ConfigMount,
+    Resources, Violations,
     service::{
         ContainerOptions, ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DataPolicy, DisruptionBudget,
-        HealthTest, Healthcheck, HostAccess, LoggingConfig, Mount, MountKind, MountOptions, PortPublishing,
-        PortSpec, Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy,
-        ServiceAvailability, ServiceMode, ServiceSpec, SizingPolicy, Ulimit, VolumeReplication,
+        HealthTest, Healthcheck, HostAccess, LoggingConfig, Mount, MountKind, PortPublishing, PortSpec,
+        Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy, ServiceAvailability,
+        ServiceMode, ServiceSpec, SizingPolicy, VolumeReplication,
     },
 };
 
@@ -29,11 +26,12 @@ use self::{
     autoscale::autoscale_policy, backup::backup_policy, balance::balance_policy, job::job_policy,
     probe::probes, route::routes, update::update_policy,
 };
-use super::{InvalidMessage, duration_to_wire, field_reader::FieldReader};
-use crate::v1;
+use super::{InvalidMessage, field_reader::FieldReader, mirrored::unless_default, time::unless_zero};
+use crate::v1::{self, service_spec::Mode};
 
 mirror!(Resources <=> v1::Resources { cpu_millis, memory_bytes });
 mirror!(ResourceRequirements <=> v1::ResourceRequirements { reservation, limit, pids });
+mirror!(VolumeReplication <=> v1::VolumeReplication { replicated, size_bytes });
 mirror!(SizingPolicy <=> v1::SizingPolicy { min, max });
 mirror_enum!(PullPolicy <=> v1::PullPolicy { ByTag as Unspecified, Always, Missing, Never });
 mirror_enum!(MountKind <=> v1::MountKind { Bind, Volume, Tmpfs, Files });
@@ -55,6 +53,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
         let availability =
             reader.variant("spec.availability", wire.availability).unwrap_or(ServiceAvailability::Standard);
         let [update, rollback] = [false, true].map(|is_rollback| availability.default_policy(is_rollback));
+        let ports = wire.ports.into_iter().enumerate();
         let spec = Self {
             name: wire.name,
             labels: wire.labels.into_iter().collect(),
@@ -63,12 +62,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             resources: wire.resources.map(ResourceRequirements::from).unwrap_or_default(),
             restart: restart(&mut reader, *restart_policy),
             placement: placement::policy(reader.found, wire.placement.unwrap_or_default()),
-            ports: wire
-                .ports
-                .into_iter()
-                .enumerate()
-                .map(|(position, port)| port_spec(&mut reader, position, port))
-                .collect(),
+            ports: ports.map(|(position, port)| port_spec(&mut reader, position, port)).collect(),
             update: wire.update.map_or(update, |wire| update_policy(&mut reader, "update", wire, update)),
             rollback: wire.rollback.map(|wire| update_policy(&mut reader, "rollback", *wire, rollback)),
             disruption: wire.disruption.map(DisruptionBudget::from),
@@ -102,32 +96,25 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
         } else {
             found.add("spec.container", "is required");
             let others = spec.violations().0.into_iter().filter(|v| !v.field.starts_with("spec.container"));
-            found.0.extend(others.collect::<Vec<FieldViolation>>());
+            found.0.extend(others);
         }
         found.into_result(spec)
     }
 }
 
 fn data_policy(reader: &mut FieldReader<'_>, wire: v1::DataPolicy) -> DataPolicy {
-    let request = |(name, v1::VolumeReplication { replicated, size_bytes })| {
-        (name, VolumeReplication { replicated, size_bytes })
-    };
-    DataPolicy {
-        shared: wire.shared.into_iter().collect(),
-        disposable: wire.disposable.into_iter().collect(),
-        failover_after: reader.duration("spec.data.failover_after", wire.failover_after),
-        replication: wire.replication.into_iter().map(request).collect(),
-    }
+    let failover_after = reader.duration("spec.data.failover_after", wire.failover_after);
+    incoming!(wire => DataPolicy { shared, disposable, replication } with { failover_after })
 }
 
-fn mode(wire: Option<v1::service_spec::Mode>) -> ServiceMode {
+fn mode(wire: Option<Mode>) -> ServiceMode {
     match wire {
-        Some(v1::service_spec::Mode::Global(_)) => ServiceMode::Global,
-        Some(v1::service_spec::Mode::GlobalJob(_)) => ServiceMode::GlobalJob,
-        Some(v1::service_spec::Mode::Job(mode)) => {
+        Some(Mode::Global(_)) => ServiceMode::Global,
+        Some(Mode::GlobalJob(_)) => ServiceMode::GlobalJob,
+        Some(Mode::Job(mode)) => {
             ServiceMode::Job { completions: mode.completions.unwrap_or(1), parallelism: mode.parallelism }
         }
-        Some(v1::service_spec::Mode::Replicated(mode)) => {
+        Some(Mode::Replicated(mode)) => {
             ServiceMode::Replicated { replicas: mode.replicas.unwrap_or(DEFAULT_REPLICAS) }
         }
         None => ServiceMode::Replicated { replicas: DEFAULT_REPLICAS },
@@ -135,52 +122,24 @@ fn mode(wire: Option<v1::service_spec::Mode>) -> ServiceMode {
 }
 
 fn container(reader: &mut FieldReader<'_>, wire: v1::ContainerSpec) -> ContainerSpec {
-    ContainerSpec {
+    let mounts = wire.mounts.into_iter().enumerate();
+    incoming!(wire => ContainerSpec {
+        image, entrypoint, command, environment, removed_environment, labels, user, working_dir, stop_signal,
+        hostname, init, read_only, tty, stdin_open, cap_add, cap_drop, groups, extra_hosts, dns, dns_search,
+        dns_options, sysctls, ulimits, no_new_privileges, attached, configs,
+    } with {
         pull: reader.variant("spec.container.pull_policy", wire.pull_policy).unwrap_or(PullPolicy::ByTag),
-        image: wire.image,
-        entrypoint: wire.entrypoint,
-        command: wire.command,
-        environment: wire.environment.into_iter().collect(),
-        removed_environment: wire.removed_environment.into_iter().collect(),
-        labels: wire.labels.into_iter().collect(),
-        user: wire.user,
-        working_dir: wire.working_dir,
-        mounts: wire
-            .mounts
-            .into_iter()
-            .enumerate()
-            .map(|(position, wire)| mount(reader, position, wire))
-            .collect(),
+        mounts: mounts.map(|(position, wire)| mount(reader, position, wire)).collect(),
         healthcheck: healthcheck(reader, wire.healthcheck.map(|wire| *wire), wire.image_healthcheck)
             .map(Box::new),
         probes: wire.probes.map(|wire| probes(reader, *wire)).unwrap_or_default(),
-        stop_signal: wire.stop_signal,
-        stop_grace: reader
-            .duration("spec.container.stop_grace", wire.stop_grace)
-            .unwrap_or(DEFAULT_STOP_GRACE),
-        hostname: wire.hostname,
-        init: wire.init,
-        read_only: wire.read_only,
-        tty: wire.tty,
-        stdin_open: wire.stdin_open,
-        cap_add: wire.cap_add,
-        cap_drop: wire.cap_drop,
-        groups: wire.groups,
-        extra_hosts: wire.extra_hosts,
-        dns: wire.dns,
-        dns_search: wire.dns_search,
-        dns_options: wire.dns_options,
-        sysctls: wire.sysctls.into_iter().collect(),
-        ulimits: wire.ulimits.into_iter().map(Ulimit::from).collect(),
+        stop_grace: reader.duration("spec.container.stop_grace", wire.stop_grace).unwrap_or(DEFAULT_STOP_GRACE),
         shm_bytes: Some(wire.shm_bytes).filter(|bytes| *bytes > 0),
-        no_new_privileges: wire.no_new_privileges,
         host_access: wire.host_access.and_then(|wire| HostAccess::from(wire).boxed()),
         options: wire.options.and_then(|wire| ContainerOptions::from(wire).boxed()),
-        attached: wire.attached,
-        configs: wire.configs.into_iter().map(ConfigMount::from).collect(),
         logging: wire.logging.map(|wire| LoggingConfig::from(*wire)),
         oom_score_adj: wire.oom_score_adj,
-    }
+    })
 }
 
 fn mount(reader: &mut FieldReader<'_>, position: usize, wire: v1::Mount) -> Mount {
@@ -191,13 +150,7 @@ fn mount(reader: &mut FieldReader<'_>, position: usize, wire: v1::Mount) -> Moun
     } else {
         reader.variant(&field, wire.kind).unwrap_or(MountKind::Bind)
     };
-    Mount {
-        kind,
-        source: wire.source,
-        target: wire.target,
-        read_only: wire.read_only,
-        options: wire.options.map(MountOptions::from).unwrap_or_default(),
-    }
+    incoming!(wire => Mount { source, target, read_only, options } with { kind })
 }
 
 fn healthcheck(
@@ -280,62 +233,48 @@ impl From<Protocol> for v1::Protocol {
     }
 }
 
-impl From<&ServiceSpec> for v1::ServiceSpec {
-    fn from(spec: &ServiceSpec) -> Self {
-        Self {
-            name: spec.name.clone(),
-            labels: spec.labels.clone().into_iter().collect(),
-            mode: Some(match spec.mode {
-                ServiceMode::Replicated { replicas } => {
-                    v1::service_spec::Mode::Replicated(v1::ReplicatedMode { replicas: Some(replicas) })
-                }
-                ServiceMode::Global => v1::service_spec::Mode::Global(v1::GlobalMode {}),
-                ServiceMode::GlobalJob => v1::service_spec::Mode::GlobalJob(v1::GlobalJobMode {}),
-                ServiceMode::Job { completions, parallelism } => {
-                    let completions = Some(completions);
-                    v1::service_spec::Mode::Job(v1::JobMode { completions, parallelism })
-                }
-            }),
-            container: Some((&spec.container).into()),
-            resources: Some((&spec.resources).into()),
-            restart: Some(Box::new((&spec.restart).into())),
-            placement: Some((&spec.placement).into()),
-            ports: spec.ports.iter().map(v1::PortSpec::from).collect(),
-            update: Some((&spec.update).into()),
-            rollback: spec.rollback.as_ref().map(|policy| Box::new(policy.into())),
-            disruption: spec.disruption.map(v1::service_spec::Disruption::from),
-            job_policy: spec.mode.is_job().then(|| (&spec.job).into()),
-            schedule: spec.schedule.as_ref().map(v1::Schedule::from),
-            depends_on: spec.depends_on.iter().map(v1::Dependency::from).collect(),
-            pre_start: spec.pre_start.iter().map(Into::into).collect(),
-            balance: Some(Box::new((&spec.balance).into())),
-            routes: spec.routes.iter().map(v1::Route::from).collect(),
-            autoscale: spec.autoscale.as_deref().map(|policy| Box::new(policy.into())),
-            aliases: spec.aliases.clone(),
-            networking: super::networking::service_to_wire(&spec.networking),
-            monitoring_interval: spec.monitoring_interval.map(duration_to_wire),
-            sizing: spec.sizing.as_deref().map(|policy| Box::new(policy.into())),
-            data: spec.data.as_ref().map(|data| v1::DataPolicy {
-                shared: data.shared.iter().cloned().collect(),
-                disposable: data.disposable.iter().cloned().collect(),
-                failover_after: data.failover_after.map(duration_to_wire),
-                replication: data
-                    .replication
-                    .clone()
-                    .into_iter()
-                    .map(|(name, VolumeReplication { replicated, size_bytes })| {
-                        (name, v1::VolumeReplication { replicated, size_bytes })
-                    })
-                    .collect(),
-            }),
-            backup: spec.backup.as_deref().map(|policy| Box::new(policy.into())),
-            availability: match spec.availability {
-                ServiceAvailability::Standard => v1::ServiceAvailability::Unspecified.into(),
-                ServiceAvailability::High => v1::ServiceAvailability::High.into(),
-            },
+outgoing! {
+    ServiceSpec => v1::ServiceSpec { name, labels, resources, pre_start, aliases, monitoring_interval }
+    to_wire(spec) {
+        mode: Some(mode_to_wire(spec.mode)),
+        container: Some((&spec.container).into()),
+        restart: Some(Box::new((&spec.restart).into())),
+        placement: Some((&spec.placement).into()),
+        ports: spec.ports.iter().map(v1::PortSpec::from).collect(),
+        update: Some((&spec.update).into()),
+        rollback: spec.rollback.as_ref().map(|policy| Box::new(policy.into())),
+        disruption: spec.disruption.map(v1::service_spec::Disruption::from),
+        job_policy: spec.mode.is_job().then(|| (&spec.job).into()),
+        schedule: spec.schedule.as_ref().map(v1::Schedule::from),
+        depends_on: spec.depends_on.iter().map(v1::Dependency::from).collect(),
+        balance: Some(Box::new((&spec.balance).into())),
+        routes: spec.routes.iter().map(v1::Route::from).collect(),
+        autoscale: spec.autoscale.as_deref().map(|policy| Box::new(policy.into())),
+        networking: super::networking::service_to_wire(&spec.networking),
+        sizing: spec.sizing.as_deref().map(|policy| Box::new(policy.into())),
+        data: spec.data.as_deref().map(Into::into),
+        backup: spec.backup.as_deref().map(|policy| Box::new(policy.into())),
+        availability: match spec.availability {
+            ServiceAvailability::Standard => v1::ServiceAvailability::Unspecified.into(),
+            ServiceAvailability::High => v1::ServiceAvailability::High.into(),
+        },
+    }
+}
+
+fn mode_to_wire(mode: ServiceMode) -> Mode {
+    match mode {
+        ServiceMode::Replicated { replicas } => {
+            Mode::Replicated(v1::ReplicatedMode { replicas: Some(replicas) })
+        }
+        ServiceMode::Global => Mode::Global(v1::GlobalMode {}),
+        ServiceMode::GlobalJob => Mode::GlobalJob(v1::GlobalJobMode {}),
+        ServiceMode::Job { completions, parallelism } => {
+            Mode::Job(v1::JobMode { completions: Some(completions), parallelism })
         }
     }
 }
+
+outgoing!(DataPolicy => v1::DataPolicy { shared, disposable, failover_after, replication });
 
 outgoing! {
     ContainerSpec => v1::ContainerSpec {
@@ -364,12 +303,11 @@ fn check_to_wire(container: &ContainerSpec) -> Option<v1::Healthcheck> {
 
 outgoing! {
     Mount => v1::Mount { kind, source, target, read_only }
-    to_wire(mount) { options: (mount.options != MountOptions::default()).then(|| (&mount.options).into()) }
+    to_wire(mount) { options: unless_default(&mount.options) }
 }
 
 impl From<&Healthcheck> for v1::Healthcheck {
     fn from(check: &Healthcheck) -> Self {
-        let duration = |value: Duration| (!value.is_zero()).then(|| duration_to_wire(value));
         Self {
             test: match &check.test {
                 HealthTest::Inherited => None,
@@ -379,11 +317,11 @@ impl From<&Healthcheck> for v1::Healthcheck {
                 }
                 HealthTest::Shell(line) => Some(v1::healthcheck::Test::Shell(line.clone())),
             },
-            interval: duration(check.interval),
-            timeout: duration(check.timeout),
+            interval: unless_zero(check.interval),
+            timeout: unless_zero(check.timeout),
             retries: check.retries,
-            start_period: duration(check.start_period),
-            start_interval: duration(check.start_interval),
+            start_period: unless_zero(check.start_period),
+            start_interval: unless_zero(check.start_interval),
         }
     }
 }
@@ -392,7 +330,7 @@ outgoing! {
     RestartPolicy => v1::RestartPolicy {
         condition, delay, max_attempts, max_delay, reset_after, only_servers, unhealthy_after,
     }
-    to_wire(restart) { window: (!restart.window.is_zero()).then(|| duration_to_wire(restart.window)) }
+    to_wire(restart) { window: unless_zero(restart.window) }
 }
 
 impl From<&PortSpec> for v1::PortSpec {

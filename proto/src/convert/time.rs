@@ -34,6 +34,11 @@ pub fn duration_to_wire(duration: Duration) -> prost_types::Duration {
     }
 }
 
+/// For a field that is omitted while it is zero.
+pub(super) fn unless_zero(duration: Duration) -> Option<prost_types::Duration> {
+    (!duration.is_zero()).then(|| duration_to_wire(duration))
+}
+
 /// Converts from the wire format and truncates to milliseconds.
 ///
 /// # Errors

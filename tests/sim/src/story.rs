@@ -95,6 +95,8 @@ pub enum Action {
     RestoreLostNode,
     /// `skein node drain --move-data`. The number selects one of the machines that have stored data.
     DrainWithData(usize),
+    /// `skein node reboot --all --move-data`.
+    RebootAllWithData,
     /// `skein node retire`. The number selects a machine without a master, which the user then shuts down.
     RetireNode(usize),
     /// `skein volume move --live`. The numbers select a stack or service with data, and one of the other machines.

@@ -7,7 +7,7 @@ use skein_common::{
     node::{Availability, Liveness, Node, maintenance::RebootOptions},
     pool::PoolPhase,
 };
-use skein_master_state::storage::volume_tasks::VolumeWork;
+use skein_master_state::storage::{operations::OperationStep, volume_tasks::VolumeWork};
 
 use super::{RebootPlanner, impact::RebootImpact};
 
@@ -25,6 +25,8 @@ pub struct MasterHealth {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RebootVerdict {
     Proceed,
+    /// These steps first move data off the node.
+    Move(Vec<OperationStep>),
     Wait(String),
     Skip(String),
 }
@@ -46,7 +48,7 @@ impl MasterHealth {
 impl RebootPlanner<'_> {
     #[must_use]
     pub fn assess(&self, node: &Node, options: RebootOptions) -> RebootAssessment {
-        let impact = RebootImpact::of(self.state, node, self.now);
+        let impact = self.impact(node, options);
         let verdict = self.check_machines(node, options).unwrap_or_else(|| check_services(&impact, options));
         RebootAssessment { verdict, interruptions: impact.interruptions, restarts: impact.restarts }
     }
@@ -54,7 +56,7 @@ impl RebootPlanner<'_> {
     /// Like [`Self::assess`], but runs the planner only if the verdict depends on it.
     pub(super) fn verdict(&self, node: &Node, options: RebootOptions) -> RebootVerdict {
         self.check_machines(node, options)
-            .unwrap_or_else(|| check_services(&RebootImpact::of(self.state, node, self.now), options))
+            .unwrap_or_else(|| check_services(&self.impact(node, options), options))
     }
 
     fn check_machines(&self, node: &Node, options: RebootOptions) -> Option<RebootVerdict> {
@@ -140,9 +142,17 @@ impl RebootPlanner<'_> {
 
 fn check_services(impact: &RebootImpact, options: RebootOptions) -> RebootVerdict {
     if !impact.interruptions.is_empty() && !options.allow_interruption {
-        let remedy =
-            if options.scheduled { "set maintenance.allow_interruption" } else { "use --allow-interruption" };
-        return RebootVerdict::Skip(format!("{}; {remedy}", impact.interruptions.join("; ")));
+        let remedy = match (options.scheduled, options.move_data || impact.tied.is_empty()) {
+            (true, _) => "set maintenance.allow_interruption",
+            (false, true) => "use --allow-interruption",
+            (false, false) => "use --move-data or --allow-interruption",
+        };
+        let reasons = [&impact.interruptions[..], &impact.obstacles].concat();
+        return RebootVerdict::Skip(format!("{}; {remedy}", reasons.join("; ")));
     }
-    impact.unready.clone().map_or(RebootVerdict::Proceed, RebootVerdict::Wait)
+    match &impact.unready {
+        Some(reason) => RebootVerdict::Wait(reason.clone()),
+        None if impact.moves.is_empty() => RebootVerdict::Proceed,
+        None => RebootVerdict::Move(impact.moves.clone()),
+    }
 }

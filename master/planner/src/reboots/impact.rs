@@ -5,7 +5,7 @@
 use std::{cell::LazyCell, sync::Arc};
 
 use skein_common::{
-    Resources, Timestamp,
+    Resources, ServiceId, Timestamp,
     instance::{DesiredState, Instance},
     node::{
         Availability, Liveness, Node, NodeDescription,
@@ -17,11 +17,13 @@ use skein_master_state::{
     ClusterState, CommandKind,
     maintenance::{MaintenanceCommand, RebootProgress},
     state::Service,
+    storage::operations::OperationStep,
 };
 
 use crate::{
     disruption::{Purpose, Ruling, overfilled_node},
     orchestrator::dry_run::DryRun,
+    volume_move::services_with_data,
 };
 
 const UNLIMITED: Resources = Resources { cpu_millis: 1 << 30, memory_bytes: 1 << 50 };
@@ -34,6 +36,11 @@ pub(super) struct RebootImpact {
     pub(super) restarts: Vec<String>,
     /// A service that needs an instance on another node to become ready first.
     pub(super) unready: Option<String>,
+    /// The interrupted services that have data on the node.
+    pub(super) tied: Vec<ServiceId>,
+    /// The moves that must succeed first, and why other data cannot move.
+    pub(super) moves: Vec<OperationStep>,
+    pub(super) obstacles: Vec<String>,
 }
 
 impl RebootImpact {
@@ -59,6 +66,7 @@ impl RebootImpact {
             let budget =
                 service.spec.disruption.map(|budget| wanted.saturating_sub(budget.max_unavailable(wanted)));
             let reduced = |cause| format!("{name} would have {remaining} of {wanted} replicas, {cause}");
+            let earlier = impact.interruptions.len();
             if remaining == 0 {
                 impact.interruptions.push(format!("{name} would be unavailable"));
             } else if budget.is_some_and(|least| remaining < least) {
@@ -66,6 +74,7 @@ impl RebootImpact {
             } else if remaining < serving && remaining < unlimited.serving_replicas(id, Some(node.id)) {
                 impact.interruptions.push(reduced("because the other nodes lack capacity"));
             }
+            impact.tied.extend((impact.interruptions.len() > earlier).then_some(id));
             // Replicas that are not interchangeable, such as those with data, may form a quorum without declaring it.
             let may_vote = if service.spec.mode.is_per_node() {
                 live().any(|one| !state.volumes().data_of(one).is_empty())
@@ -80,6 +89,7 @@ impl RebootImpact {
                     unready.first().map(|one| format!("{} is not ready", state.instance_name(one)));
             }
         }
+        impact.tied.retain(|id| services_with_data(state, node.id).any(|one| one.id == *id));
         let overfilled = overfilled_node(state, &drained).map(|other| state.node_name(other));
         impact.interruptions.extend(overfilled.map(|name| format!("node {name} would run out of memory")));
         impact

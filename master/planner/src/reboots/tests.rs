@@ -1,6 +1,7 @@
 //! Tests rolling reboots against the real state machine and planner.
 
 mod entry_point;
+mod moves;
 
 use std::sync::Arc;
 
@@ -14,13 +15,13 @@ use skein_common::{
     },
     service::{DisruptionBudget, Mount, MountKind, MountOptions, ServiceSpec},
 };
-use skein_master_state::{CommandKind, FeatureLevel};
+use skein_master_state::FeatureLevel;
 
 use super::*;
 use crate::testing::{Cluster, GIB, Planning as _, global, replicated, reserving};
 
 const TICK: Duration = Duration::from_secs(10);
-const CAREFUL: RebootOptions = RebootOptions { allow_interruption: false, force: false, scheduled: false };
+const CAREFUL: RebootOptions = RebootOptions { allow_interruption: false, force: false, scheduled: false, move_data: false };
 const INTERRUPTING: RebootOptions = RebootOptions { allow_interruption: true, ..CAREFUL };
 
 /// Three machines with a master each. The first one leads.
@@ -94,7 +95,7 @@ impl Site {
     fn tick(&mut self) {
         self.cluster.pass(TICK);
         if let Some(command) = self.planner().next_command() {
-            self.apply(command);
+            self.cluster.accept(command);
         }
         self.cluster.settle();
     }
@@ -246,7 +247,7 @@ fn a_late_step_and_a_finished_reboot_do_not_override_the_user() {
     let late = site.planner().next_command().unwrap();
     assert_eq!(site.next_order(), Some(node));
     site.cluster.set_availability(node, Availability::Drained);
-    site.apply(late);
+    site.cluster.accept(late);
     assert_eq!(site.reboot(node).step, RebootStep::Rebooting);
     site.boot(node);
     assert_eq!(site.finish(), []);

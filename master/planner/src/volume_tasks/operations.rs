@@ -45,7 +45,7 @@ pub(super) enum StepStart {
 }
 
 impl VolumePlanner {
-    pub(super) const fn new_operation(
+    pub(crate) const fn new_operation(
         &self,
         OperationKey { id, fingerprint }: OperationKey,
         kind: OperationKind,

@@ -27,20 +27,20 @@ pub(super) async fn reboot(
     store: &Store,
     request: v1::RebootNodesRequest,
 ) -> CallResult<Vec<v1::PlannedReboot>> {
-    let v1::RebootNodesRequest { nodes, all, required, allow_interruption, force, request_id, validate_only } =
-        request;
+    let v1::RebootNodesRequest { nodes, all, required, allow_interruption, force, move_data, .. } = request;
     let mut checks = RequestValidator::default();
     if u8::from(!nodes.is_empty()) + u8::from(all) + u8::from(required) != 1 {
         checks.add("nodes", "set exactly one of nodes, all and required");
     }
-    let options = RebootOptions { allow_interruption, force, scheduled: false };
-    let write = checks.write(request_id, validate_only, &("reboot_nodes", &nodes, required, options))?;
+    let options = RebootOptions { allow_interruption, force, move_data, scheduled: false };
+    let body = ("reboot_nodes", &nodes, required, options);
+    let write = checks.write(request.request_id, request.validate_only, &body)?;
     let state = read::state(store, Consistency::Linearizable.into()).await?;
     let masters = master_health(store).await;
     let planner = RebootPlanner { state: &state, masters: &masters, now: store.now() };
     let mut nodes = select(&state, &nodes)?;
     nodes.retain(|node| !required || node.maintenance.machine.reboot_required);
-    nodes.sort_by_cached_key(|node| planner.order_of(node));
+    nodes.sort_by_cached_key(|node| planner.order_of(node, options));
     nodes.dedup_by_key(|node| node.id);
     let mut plan = Vec::new();
     for node in &nodes {
@@ -78,7 +78,7 @@ fn planned(
     RebootAssessment { verdict, interruptions, restarts }: RebootAssessment,
 ) -> v1::PlannedReboot {
     let (wait_reason, skip_reason) = match verdict {
-        RebootVerdict::Proceed => (String::new(), String::new()),
+        RebootVerdict::Proceed | RebootVerdict::Move(_) => (String::new(), String::new()),
         RebootVerdict::Wait(reason) => (reason, String::new()),
         RebootVerdict::Skip(reason) => (String::new(), reason),
     };

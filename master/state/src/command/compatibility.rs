@@ -17,6 +17,7 @@ use super::{Command, CommandKind, Plan, RecoveryCommand, RolloutVerdict};
 use crate::{
     access::AccessCommand,
     feature_level::FeatureLevel,
+    maintenance::MaintenanceCommand,
     storage::{
         data_locations::DataCommand,
         operations::{Operation, OperationKind},
@@ -47,6 +48,7 @@ pub fn required_level(command: &Command) -> FeatureLevel {
             effects.iter().map(level_of_effect).chain(work).fold(FeatureLevel::FLOOR, Ord::max)
         }
         CommandKind::ConfigureCluster { expected: _, config } => level_of_backups(&config.volume_backups),
+        CommandKind::Maintenance(MaintenanceCommand::Queue { options, .. }) if options.move_data => FeatureLevel::EIGHTH,
         CommandKind::Plan(plan) => level_of_plan(plan),
         CommandKind::AbandonNode { id: _, expected: _ }
         | CommandKind::ControlRollout { control: RolloutControl::Revert { .. }, .. }
@@ -164,6 +166,7 @@ const fn level_of_operation(operation: &Operation) -> FeatureLevel {
         finished_at: _,
     } = operation;
     match (kind, deployer) {
+        (OperationKind::MoveForReboot(_), _) => FeatureLevel::EIGHTH,
         (OperationKind::BackUpStack(_) | OperationKind::RestoreStack, _) => FeatureLevel::EIGHTH,
         (OperationKind::RetireNode(_) | OperationKind::CopyStack(_), _) | (_, Some(_)) => {
             FeatureLevel::EIGHTH

@@ -1,16 +1,20 @@
 //! Machine reports and reboots.
 
 use skein_common::{
-    NodeId, Revision,
+    NodeId, OperationId, Revision, Timestamp,
     node::maintenance::{MachineStatus, RebootOptions, RebootStep},
 };
 
 use super::golden;
 use crate::{
-    Command, CommandKind,
-    command::Actor,
+    Command, CommandKind, FeatureLevel,
+    command::{Actor, required_level},
     entry_point::{EntryNode, EntryPointReport},
     maintenance::{MaintenanceCommand, RebootProgress},
+    storage::{
+        operations::{Operation, OperationKind},
+        volume_tasks::{VolumeEffect, VolumeUpdate},
+    },
 };
 
 #[test]
@@ -46,5 +50,31 @@ fn commands_load() {
     ];
     let commands = commands.map(|command| Command::by(Actor::User, CommandKind::Maintenance(command)));
     let bytes = golden("maintenance_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+}
+
+#[test]
+fn reboots_that_move_data_load_and_need_level_8() {
+    let node = NodeId::from_random(1);
+    let options = RebootOptions { move_data: true, ..RebootOptions::default() };
+    let operation = Operation {
+        id: OperationId::from_random(2),
+        kind: OperationKind::MoveForReboot(node),
+        target: "n1".to_owned(),
+        fingerprint: 0,
+        steps: Vec::new(),
+        canceled: None,
+        created_at: Timestamp::default(),
+        finished_at: None,
+        deployer: None,
+    };
+    let effects = vec![VolumeEffect::Operation(operation.into())];
+    let commands = [
+        CommandKind::Maintenance(MaintenanceCommand::Queue { nodes: vec![node], options }),
+        CommandKind::VolumeTask(VolumeUpdate { effects, ..VolumeUpdate::default() }),
+    ];
+    let commands = commands.map(|kind| Command::by(Actor::User, kind));
+    assert_eq!(commands.each_ref().map(required_level), [FeatureLevel::EIGHTH; 2]);
+    let bytes = golden("reboot_move_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
 }

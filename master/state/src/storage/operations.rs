@@ -36,6 +36,8 @@ pub enum OperationKind {
     RestoreNode(NodeRestore),
     MoveData,
     DrainNode(NodeId),
+    /// The moves of a drain, for a node whose reboot waits for them.
+    MoveForReboot(NodeId),
     RetireNode(NodeRetirement),
     BackUpStack(BackupCause),
     RestoreStack,
@@ -230,6 +232,7 @@ impl OperationKind {
     pub const fn drained_node(self) -> Option<NodeId> {
         match self {
             Self::DrainNode(node) | Self::RetireNode(NodeRetirement { node, .. }) => Some(node),
+            Self::MoveForReboot(node) => Some(node),
             Self::CopyStack(_)
             | Self::BackUpStack(_)
             | Self::RestoreStack

@@ -46,10 +46,8 @@ pub(super) fn autoscale_policy(
         combination: combination(reader, at, wire.combination, wire.alpha, wire.beta),
         tolerance_up_permille: up.unwrap_or(defaults.tolerance_up_permille),
         tolerance_down_permille: down.unwrap_or(defaults.tolerance_down_permille),
-        up: wire.up.map_or(defaults.up, |wire| rules(reader, &format!("{at}.up"), wire, ScaleRules::up())),
-        down: wire
-            .down
-            .map_or(defaults.down, |wire| rules(reader, &format!("{at}.down"), wire, ScaleRules::down())),
+        up: rules(reader, &format!("{at}.up"), wire.up.unwrap_or_default(), defaults.up),
+        down: rules(reader, &format!("{at}.down"), wire.down.unwrap_or_default(), defaults.down),
         cooldown: duration(reader, "cooldown", wire.cooldown, defaults.cooldown),
         burst: BurstPolicy {
             threshold_percent: wire.burst_threshold_percent.unwrap_or(defaults.burst.threshold_percent),
@@ -210,13 +208,8 @@ fn floor(
     position: usize,
     wire: v1::ScheduledFloor,
 ) -> ScheduledFloor {
-    let field = format!("{at}.floors[{position}].lasts");
-    ScheduledFloor {
-        cron: wire.cron,
-        time_zone: wire.time_zone,
-        lasts: reader.duration(&field, wire.lasts).unwrap_or(Duration::ZERO),
-        min: wire.min,
-    }
+    let lasts = reader.duration(&format!("{at}.floors[{position}].lasts"), wire.lasts).unwrap_or_default();
+    incoming!(wire => ScheduledFloor { cron, time_zone, min } with { lasts })
 }
 
 fn forecast(reader: &mut FieldReader<'_>, at: &str, wire: v1::ForecastPolicy) -> ForecastPolicy {

@@ -3,17 +3,10 @@
 use skein_common::service::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
 
 use super::FieldReader;
-use crate::{
-    convert::duration_to_wire,
-    v1::{self, backup_policy::Method},
-};
+use crate::v1::{self, backup_policy::Method};
 
 pub(super) fn backup_policy(reader: &mut FieldReader<'_>, wire: v1::BackupPolicy) -> BackupPolicy {
-    BackupPolicy {
-        cron: wire.cron,
-        time_zone: wire.time_zone,
-        volumes: wire.volumes,
-        exclude: wire.exclude,
+    incoming!(wire => BackupPolicy { cron, time_zone, volumes, exclude, unfenced, check } with {
         timeout: reader.duration("spec.backup.timeout", wire.timeout),
         keep: wire.keep.map(BackupKeep::from).unwrap_or_default(),
         method: match wire.method {
@@ -25,9 +18,7 @@ pub(super) fn backup_policy(reader: &mut FieldReader<'_>, wire: v1::BackupPolicy
             Some(Method::Unpaused(_)) => BackupMethod::Unpaused,
         },
         on_node_loss: wire.on_node_loss.map(|wire| node_loss_restore(reader, wire)),
-        unfenced: wire.unfenced,
-        check: wire.check,
-    }
+    })
 }
 
 fn node_loss_restore(reader: &mut FieldReader<'_>, wire: v1::NodeLossRestore) -> NodeLossRestore {
@@ -39,31 +30,20 @@ fn node_loss_restore(reader: &mut FieldReader<'_>, wire: v1::NodeLossRestore) ->
 }
 
 mirror!(BackupKeep <=> v1::BackupKeep { last, daily, weekly, monthly });
+outgoing!(NodeLossRestore => v1::NodeLossRestore { after as restore_after, max_age });
 
-impl From<&BackupPolicy> for v1::BackupPolicy {
-    fn from(policy: &BackupPolicy) -> Self {
-        Self {
-            cron: policy.cron.clone(),
-            time_zone: policy.time_zone.clone(),
-            volumes: policy.volumes.clone(),
-            exclude: policy.exclude.clone(),
-            timeout: policy.timeout.map(duration_to_wire),
-            keep: Some((&policy.keep).into()),
-            method: match policy.method.clone() {
-                BackupMethod::Copy => None,
-                BackupMethod::Dump { dump, load } => Some(Method::Dump(v1::BackupDump { dump, load })),
-                BackupMethod::Hold(command) => Some(Method::Hold(v1::ContainerProgram { command })),
-                BackupMethod::Pause => Some(Method::Pause(v1::PauseContainer {})),
-                BackupMethod::Stop => Some(Method::Stop(v1::StopInstance {})),
-                BackupMethod::Unpaused => Some(Method::Unpaused(v1::CopyUnpaused {})),
-            },
-            on_node_loss: policy.on_node_loss.map(|rule| v1::NodeLossRestore {
-                restore_after: Some(duration_to_wire(rule.after)),
-                max_age: rule.max_age.map(duration_to_wire),
-            }),
-            unfenced: policy.unfenced,
-            check: policy.check.clone(),
-        }
+outgoing! {
+    BackupPolicy => v1::BackupPolicy { cron, time_zone, volumes, exclude, timeout, keep, unfenced, check }
+    to_wire(policy) {
+        method: match policy.method.clone() {
+            BackupMethod::Copy => None,
+            BackupMethod::Dump { dump, load } => Some(Method::Dump(v1::BackupDump { dump, load })),
+            BackupMethod::Hold(command) => Some(Method::Hold(v1::ContainerProgram { command })),
+            BackupMethod::Pause => Some(Method::Pause(v1::PauseContainer {})),
+            BackupMethod::Stop => Some(Method::Stop(v1::StopInstance {})),
+            BackupMethod::Unpaused => Some(Method::Unpaused(v1::CopyUnpaused {})),
+        },
+        on_node_loss: policy.on_node_loss.map(Into::into),
     }
 }
 

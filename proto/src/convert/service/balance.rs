@@ -63,8 +63,8 @@ pub(crate) fn balance_policy(reader: &mut FieldReader<'_>, wire: v1::BalancePoli
         ports: wire.ports.into_iter().map(|wire| port_protocol(reader, wire)).collect(),
         send_proxy: wire.send_proxy,
         keep_client_address: wire.keep_client_address,
-        proxy_from: trusted(reader, "proxy_from", &wire.proxy_from),
-        forwarded_from: trusted(reader, "forwarded_from", &wire.forwarded_from),
+        proxy_from: reader.ranges(&field("proxy_from"), &wire.proxy_from),
+        forwarded_from: reader.ranges(&field("forwarded_from"), &wire.forwarded_from),
         loopback_ports: wire
             .loopback_ports
             .iter()
@@ -90,13 +90,11 @@ fn port_address(reader: &mut FieldReader<'_>, wire: &v1::PortAddress) -> PortAdd
     PortAddress { protocol, port: reader.port(field, wire.port), address }
 }
 
-impl From<PortAddress> for v1::PortAddress {
-    fn from(own: PortAddress) -> Self {
-        Self {
-            port: own.port.into(),
-            udp: own.protocol == Protocol::Udp,
-            address: own.address.as_ref().map(ToString::to_string).unwrap_or_default(),
-        }
+outgoing! {
+    PortAddress => v1::PortAddress { port }
+    to_wire(own) {
+        udp: own.protocol == Protocol::Udp,
+        address: own.address.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
 
@@ -146,19 +144,6 @@ fn check(
 
 outgoing!(ActiveCheck => v1::ActiveCheck { path, interval, timeout, fall, rise });
 
-fn trusted(reader: &mut FieldReader<'_>, leaf: &str, wire: &[String]) -> Vec<Cidr> {
-    let mut found = Vec::with_capacity(wire.len());
-    for (position, text) in wire.iter().enumerate() {
-        match text.parse() {
-            Ok(range) => found.push(range),
-            Err(error) => {
-                reader.found.add(format!("spec.balance.{leaf}[{position}]"), format!("{text:?}: {error}"));
-            }
-        }
-    }
-    found
-}
-
 fn algorithm(reader: &mut FieldReader<'_>, number: i32, hash_by: Option<v1::HashBy>) -> BalancingAlgorithm {
     use v1::BalanceAlgorithm as Wire;
     match reader.known("spec.balance.algorithm", number, Wire::try_from(number)) {
@@ -177,56 +162,47 @@ fn algorithm(reader: &mut FieldReader<'_>, number: i32, hash_by: Option<v1::Hash
     }
 }
 
-impl From<&BalancePolicy> for v1::BalancePolicy {
-    fn from(policy: &BalancePolicy) -> Self {
-        use v1::BalanceAlgorithm as Wire;
-        let algorithm = match &policy.algorithm {
-            BalancingAlgorithm::RoundRobin => Wire::RoundRobin,
-            BalancingAlgorithm::Random => Wire::Random,
-            BalancingAlgorithm::LeastRequests => Wire::LeastRequests,
-            BalancingAlgorithm::Adaptive => Wire::Adaptive,
-            BalancingAlgorithm::ConsistentHash { .. } => Wire::ConsistentHash,
-        };
-        let (prefer, zone_label) = match &policy.prefer {
-            None => (v1::Prefer::Unspecified, String::new()),
-            Some(LocalityPreference::LocalNode) => (v1::Prefer::LocalNode, String::new()),
-            Some(LocalityPreference::SameZone { label }) => (v1::Prefer::SameZone, label.clone()),
-        };
-        Self {
-            prefer: prefer.into(),
-            zone_label,
-            access_log: policy.access_log,
-            mode: v1::BalanceMode::from(policy.mode).into(),
-            algorithm: algorithm.into(),
-            hash_by: hash_by(&policy.algorithm),
-            ejection_failures: Some(policy.ejection.failures),
-            ejection_time: Some(duration_to_wire(policy.ejection.time)),
-            slow_start: Some(duration_to_wire(policy.slow_start)),
-            max_in_flight: Some(policy.limits.in_flight),
-            max_pending: Some(policy.limits.pending),
-            retries: Some(policy.retries),
-            connect_timeout: Some(duration_to_wire(policy.timeouts.connect)),
-            request_timeout: Some(duration_to_wire(policy.timeouts.request)),
-            idle_timeout: Some(duration_to_wire(policy.timeouts.idle)),
-            drain_timeout: Some(duration_to_wire(policy.timeouts.drain)),
-            explicit_idle: policy.timeouts.explicit_idle,
-            explicit_drain: policy.timeouts.explicit_drain,
-            hold_timeout: policy.timeouts.hold.map(duration_to_wire),
-            weights: policy.weights.iter().map(Into::into).collect(),
-            canary_permille: policy.canary_permille.map(u32::from),
-            check: policy.check.as_ref().map(v1::ActiveCheck::from),
-            affinity: policy.affinity.map(duration_to_wire),
-            upstream: v1::Upstream::from(policy.upstream).into(),
-            ports: policy.ports.iter().copied().map(Into::into).collect(),
-            send_proxy: policy.send_proxy,
-            keep_client_address: policy.keep_client_address,
-            proxy_from: policy.proxy_from.iter().map(Cidr::to_string).collect(),
-            forwarded_from: policy.forwarded_from.iter().map(Cidr::to_string).collect(),
-            loopback_ports: policy.loopback_ports.iter().copied().map(Into::into).collect(),
-            port_addresses: policy.port_addresses.iter().copied().map(Into::into).collect(),
-            max_connections: Some(policy.limits.connections),
-            max_body_bytes: policy.limits.body_bytes,
-        }
+outgoing! {
+    BalancePolicy => v1::BalancePolicy {
+        access_log, mode, slow_start, retries, weights, canary_permille, affinity, upstream, send_proxy,
+        keep_client_address, loopback_ports,
+    }
+    to_wire(policy) {
+        prefer: i32::from(match policy.prefer {
+            None => v1::Prefer::Unspecified,
+            Some(LocalityPreference::LocalNode) => v1::Prefer::LocalNode,
+            Some(LocalityPreference::SameZone { .. }) => v1::Prefer::SameZone,
+        }),
+        zone_label: match &policy.prefer {
+            Some(LocalityPreference::SameZone { label }) => label.clone(),
+            _ => String::new(),
+        },
+        algorithm: i32::from(match policy.algorithm {
+            BalancingAlgorithm::RoundRobin => v1::BalanceAlgorithm::RoundRobin,
+            BalancingAlgorithm::Random => v1::BalanceAlgorithm::Random,
+            BalancingAlgorithm::LeastRequests => v1::BalanceAlgorithm::LeastRequests,
+            BalancingAlgorithm::Adaptive => v1::BalanceAlgorithm::Adaptive,
+            BalancingAlgorithm::ConsistentHash { .. } => v1::BalanceAlgorithm::ConsistentHash,
+        }),
+        hash_by: hash_by(&policy.algorithm),
+        ejection_failures: Some(policy.ejection.failures),
+        ejection_time: Some(duration_to_wire(policy.ejection.time)),
+        max_in_flight: Some(policy.limits.in_flight),
+        max_pending: Some(policy.limits.pending),
+        max_connections: Some(policy.limits.connections),
+        max_body_bytes: policy.limits.body_bytes,
+        connect_timeout: Some(duration_to_wire(policy.timeouts.connect)),
+        request_timeout: Some(duration_to_wire(policy.timeouts.request)),
+        idle_timeout: Some(duration_to_wire(policy.timeouts.idle)),
+        drain_timeout: Some(duration_to_wire(policy.timeouts.drain)),
+        explicit_idle: policy.timeouts.explicit_idle,
+        explicit_drain: policy.timeouts.explicit_drain,
+        hold_timeout: policy.timeouts.hold.map(duration_to_wire),
+        check: policy.check.as_ref().map(v1::ActiveCheck::from),
+        ports: policy.ports.iter().copied().map(Into::into).collect(),
+        proxy_from: policy.proxy_from.iter().map(Cidr::to_string).collect(),
+        forwarded_from: policy.forwarded_from.iter().map(Cidr::to_string).collect(),
+        port_addresses: policy.port_addresses.iter().map(Into::into).collect(),
     }
 }
 

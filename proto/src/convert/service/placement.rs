@@ -12,10 +12,9 @@ use skein_common::{
 
 use crate::{
     convert::{
-        InvalidMessage,
         field_reader::{FieldReader, read},
         mirrored::WireEnum,
-        port,
+        non_empty,
     },
     v1,
 };
@@ -93,20 +92,17 @@ impl From<v1::GenericRequest> for GenericRequest {
     }
 }
 
-impl From<&PlacementPolicy> for v1::PlacementPolicy {
-    fn from(policy: &PlacementPolicy) -> Self {
-        Self {
-            constraints: policy.constraints.iter().map(ToString::to_string).collect(),
-            priority: Some(policy.priority.into()),
-            strategy: policy.strategy.map_or(0, WireEnum::number),
-            max_replicas_per_node: policy.max_replicas_per_node,
-            spread: policy.spread.iter().map(v1::TopologySpread::from).collect(),
-            preferences: policy.preferences.iter().map(ToString::to_string).collect(),
-            affinities: policy.affinities.iter().map(v1::Affinity::from).collect(),
-            generic: policy.generic.iter().map(v1::GenericRequest::from).collect(),
-            tolerations: policy.tolerations.clone(),
-            home: policy.home.as_deref().map(Into::into),
-        }
+outgoing! {
+    PlacementPolicy => v1::PlacementPolicy { max_replicas_per_node, tolerations }
+    to_wire(policy) {
+        constraints: policy.constraints.iter().map(ToString::to_string).collect(),
+        priority: Some(policy.priority.into()),
+        strategy: policy.strategy.map_or(0, WireEnum::number),
+        spread: policy.spread.iter().map(v1::TopologySpread::from).collect(),
+        preferences: policy.preferences.iter().map(ToString::to_string).collect(),
+        affinities: policy.affinities.iter().map(v1::Affinity::from).collect(),
+        generic: policy.generic.iter().map(v1::GenericRequest::from).collect(),
+        home: policy.home.as_deref().map(Into::into),
     }
 }
 
@@ -126,19 +122,8 @@ outgoing! {
     to_wire(request) { count: Some(request.count.into()), millis: Some(request.millis.into()) }
 }
 
-outgoing! {
-    GenericResource => v1::GenericResource { name, model }
-    to_wire(resource) { count: resource.count.into() }
-}
-
-impl TryFrom<v1::GenericResource> for GenericResource {
-    type Error = InvalidMessage;
-
-    fn try_from(wire: v1::GenericResource) -> Result<Self, InvalidMessage> {
-        if wire.name.is_empty() {
-            return Err(InvalidMessage::Missing { field: "description.generic.name" });
-        }
-        let count = port("description.generic.count", wire.count)?;
-        Ok(Self { name: wire.name, model: wire.model, count })
-    }
+mirror_checked! {
+    GenericResource <=> v1::GenericResource { model, count } in "description.generic."
+    to_wire(resource) { name: resource.name.clone() }
+    from_wire(wire) { name: non_empty("description.generic.name", wire.name)? }
 }

@@ -6,7 +6,7 @@ use skein_common::service::{
 };
 
 use super::FieldReader;
-use crate::{convert::duration_to_wire, v1};
+use crate::{convert::time::unless_zero, v1};
 
 pub(super) fn probes(reader: &mut FieldReader<'_>, wire: v1::Probes) -> Probes {
     let mut read = |kind, wire: Option<v1::Probe>| wire.and_then(|wire| probe(reader, kind, wire));
@@ -75,7 +75,7 @@ outgoing! {
     Probe => v1::Probe { interval, timeout, retries, successes, start_interval }
     to_wire(probe) {
         test: Some((&probe.test).into()),
-        start_period: (!probe.start_period.is_zero()).then(|| duration_to_wire(probe.start_period)),
+        start_period: unless_zero(probe.start_period),
     }
 }
 

@@ -16,9 +16,7 @@ pub(super) fn schedule(reader: &mut FieldReader<'_>, wire: v1::Schedule) -> Sche
     Schedule {
         cron: wire.cron,
         time_zone: wire.time_zone,
-        concurrency: reader
-            .variant("spec.schedule.concurrency", wire.concurrency)
-            .unwrap_or(ConcurrencyPolicy::Allow),
+        concurrency: reader.variant("spec.schedule.concurrency", wire.concurrency).unwrap_or_default(),
         missed: reader.variant("spec.schedule.missed", wire.missed).unwrap_or(MissedRuns::RunOnce),
         starting_deadline: reader.duration("spec.schedule.starting_deadline", wire.starting_deadline),
         suspend: wire.suspend,

@@ -140,7 +140,8 @@ impl SimCluster {
                 self.ask(UserCommand::Rebalance { consolidate: false });
                 "rebalance".to_owned()
             }
-            Action::RebootAll { allow_interruption } => self.request_reboots(allow_interruption)?,
+            Action::RebootAll { allow_interruption } => self.request_reboots(allow_interruption, false)?,
+            Action::RebootAllWithData => self.request_reboots(false, true)?,
             Action::CrashLeader => {
                 self.crash_leader();
                 return None;

@@ -21,6 +21,9 @@ pub(super) fn add_to(story: &mut Story) {
     if story.nodes > 2 && rng.percent(15) {
         insert(story, rng, |rng| Action::RetireNode(rng.index(60)));
     }
+    if moves_data && rng.percent(30) {
+        insert(story, rng, |_| Action::RebootAllWithData);
+    }
 }
 
 fn insert(story: &mut Story, rng: &mut SimRng, draw: fn(&mut SimRng) -> Action) {

@@ -64,6 +64,20 @@ fn the_data_stays_on_the_source_if_either_machine_fails() {
 }
 
 #[test]
+fn a_rolling_reboot_moves_data_once_and_survives_the_loss_of_the_leader_in_any_step() {
+    for proposals in (1..80).step_by(8) {
+        let mut story = SITE.parse::<StoredStory>().unwrap().story;
+        let steps = [(Action::RebootAllWithData, 2), (Action::CrashLeaderAfter(proposals), 900)];
+        story.steps.extend(steps.map(|(action, pause)| Step { action, pause }));
+        let outcome = SimCluster::play(&story);
+        let happened = outcome.happened.clone();
+        passed(outcome);
+        let counts = ["MoveSucceeded", "NodeRebooted"].map(|event| happened.get(event).copied());
+        assert_eq!(counts, [Some(2), Some(3)], "{proposals}: {happened:?}");
+    }
+}
+
+#[test]
 fn a_retirement_survives_the_loss_of_the_leader_in_any_step() {
     for proposals in (1..40).step_by(4) {
         assert_eq!(retire(2, Action::CrashLeaderAfter(proposals)), [2, 1], "{proposals}");

@@ -20,12 +20,14 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 /// Reboot machines one at a time
 ///
 /// Each node leaves traffic, is drained and reboots. The next one starts when its master and its services have
-/// recovered. A node is skipped if its reboot would interrupt a service or the masters' quorum. The masters do the work,
-/// so it continues if this command exits or its own machine reboots.
+/// recovered. A node is skipped if its reboot would interrupt a service or the masters' quorum. To avoid that, the data
+/// of highly available projects first moves to another node, unless you pass --allow-interruption. The masters do the
+/// work, so it continues if this command exits or its own machine reboots.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein node reboot --all --dry-run     show the order and the services that would be interrupted
+  skein node reboot --all --move-data   move a database away instead of skipping its node
   skein node reboot n2 n3
   skein node reboot --required          only machines that have /run/reboot-required
   skein node reboot --cancel
@@ -46,11 +48,14 @@ pub struct RebootArgs {
     #[arg(long, conflicts_with = "nodes")]
     pub required: bool,
     /// Cancel the reboots of these nodes, or of all nodes
-    #[arg(long, conflicts_with_all = ["required", "dry_run", "allow_interruption", "force"])]
+    #[arg(long, conflicts_with_all = ["required", "dry_run", "move_data", "allow_interruption", "force"])]
     pub cancel: bool,
     /// Show the plan without rebooting anything
     #[arg(long)]
     pub dry_run: bool,
+    /// First move the data of services that would be interrupted, and leave it on the other node
+    #[arg(long)]
+    pub move_data: bool,
     /// Also reboot nodes whose services would be interrupted or lack capacity
     #[arg(long)]
     pub allow_interruption: bool,
@@ -63,7 +68,7 @@ pub struct RebootArgs {
 }
 
 pub(super) async fn run(app: &App, args: RebootArgs) -> Result<()> {
-    let RebootArgs { nodes, all, required, cancel, dry_run, allow_interruption, force, detach } = args;
+    let RebootArgs { nodes, all, required, cancel, dry_run, move_data, allow_interruption, force, detach } = args;
     if cancel {
         return match app.api.cancel_reboots(nodes).await?.as_slice() {
             [] => app.report("no reboot is queued or in progress\n"),
@@ -74,6 +79,7 @@ pub(super) async fn run(app: &App, args: RebootArgs) -> Result<()> {
         nodes,
         all,
         required,
+        move_data,
         allow_interruption,
         force,
         validate_only: dry_run,

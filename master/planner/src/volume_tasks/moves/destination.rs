@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// A replica that an earlier step of the same preview moves, and its destination.
-pub(super) type PlannedMove = (ReplicaKey, NodeId);
+pub(crate) type PlannedMove = (ReplicaKey, NodeId);
 
 impl VolumePlanner {
     /// Returns the first node to which the move is possible, or else the obstacle on the best one.
@@ -50,7 +50,8 @@ impl VolumePlanner {
             // Data keeps a pool from deleting its machine. Spreading it limits what the loss of one node stops.
             let with_data = state.volumes().pinned_to(node.id).len() + arriving;
             let free = node.allocatable().saturating_sub(state.reserved(node.id)).memory_bytes;
-            (differs, state.pool_record(node.id).is_some(), with_data, Reverse(free))
+            // The data would have to move again before a reboot that is still queued.
+            (differs, state.pool_record(node.id).is_some(), node.reboot().is_some(), with_data, Reverse(free))
         });
         let mut obstacle = None;
         for to in nodes.into_iter().map(|node| node.id) {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     NodeId, VolumeTaskId,
-    node::{Availability, Liveness},
+    node::{Availability, Liveness, maintenance::RebootStep},
 };
 use skein_master_state::{
     ClusterState,
@@ -18,9 +18,10 @@ use skein_master_state::{
     },
 };
 
+use super::destination::PlannedMove;
 use crate::{
     volume_move::{self, MoveRequest},
-    volume_tasks::{OperationKey, VolumePlanner, operations::StepStart},
+    volume_tasks::{OperationKey, Transition, VolumePlanner, operations::StepStart},
 };
 
 /// The services whose data a drain of the node moves. Unless that was requested, a node that is down keeps its data.
@@ -49,11 +50,11 @@ pub fn check_no_arrival(state: &ClusterState, node: NodeId) -> Result<(), String
 }
 
 /// A stack moves as a whole, so that its services are interrupted only once.
-fn target_of(service: &Service) -> &str {
+pub(crate) fn target_of(service: &Service) -> &str {
     Some(service.spec.stack()).filter(|stack| !stack.is_empty()).unwrap_or(&service.spec.name)
 }
 
-fn waiting(target: String, work: StepWork, after: Vec<usize>, node: NodeId) -> OperationStep {
+pub(crate) fn waiting(target: String, work: StepWork, after: Vec<usize>, node: NodeId) -> OperationStep {
     OperationStep { after, node: Some(node), ..OperationStep::new(target, work) }
 }
 
@@ -103,34 +104,56 @@ impl VolumePlanner {
         self.check_departures(drain)?;
         let (name, mut steps, mut planned) = (state.node_name(from), Vec::new(), Vec::new());
         for target in BTreeSet::from_iter(services_to_move(state, from, moves_all).map(target_of)) {
-            let mut step = DataMove { from, to: None, avoid: avoid.to_vec(), accepts_change, may_stop: true };
+            let step = DataMove { from, to: None, avoid: avoid.to_vec(), accepts_change, may_stop: true };
             let mut own = services_to_move(state, from, moves_all).filter(|one| target_of(one) == target);
             // It shares a volume with an earlier stack.
             if own.all(|service| planned.iter().any(|((id, _), _)| *id == service.id)) {
                 continue;
             }
-            let (work, to) = self.choose_destination(target, &step, &planned)?;
-            self.check_not_restoring(&work.replicas, None)?;
-            let mut homes =
-                state.volumes().home_mounts().filter(|(_, mount, _)| work.volumes.contains(&mount.source));
-            if let Some((.., home)) =
-                homes.find(|(.., home)| !moves_all && state.volumes().node_of(&home.project) == Some(from))
-            {
-                return Err(format!(
-                    "{target} has data at its home, in {}, which would become stale: to move it anyway, run skein node \
-                     drain {name} --move-data",
-                    home.path
-                ));
-            }
-            // The step chooses again when it starts, perhaps on a leader that has not asked the nodes.
-            step.avoid.extend(self.unable_nodes(&work.replicas));
-            planned.extend(work.replicas.into_iter().map(|replica| (replica, to)));
-            let after = Vec::from_iter(steps.len().checked_sub(1));
-            steps.push(waiting(target.to_owned(), StepWork::Move(step), after, to));
+            let (step, to) = self.plan_departure(target, step, moves_all, &mut planned)?;
+            steps.push(waiting(target.to_owned(), StepWork::Move(step), Vec::from_iter(steps.len().checked_sub(1)), to));
         }
         self.check_replacements(drain, avoid)?;
         steps.push(waiting(name.clone(), StepWork::Drain(drain), (0..steps.len()).collect(), from));
         Ok(self.new_operation(key, OperationKind::DrainNode(from), name, steps))
+    }
+
+    /// Completes the step that moves a stack's data off a node, predicts its destination, and adds it to `planned`.
+    pub(crate) fn plan_departure(
+        &self,
+        target: &str,
+        mut step: DataMove,
+        moves_all: bool,
+        planned: &mut Vec<PlannedMove>,
+    ) -> Result<(DataMove, NodeId), String> {
+        let (volumes, name) = (self.state.volumes(), self.state.node_name(step.from));
+        let (work, to) = self.choose_destination(target, &step, planned)?;
+        self.check_not_restoring(&work.replicas, None)?;
+        let mut homes = volumes.home_mounts().filter(|(_, mount, _)| work.volumes.contains(&mount.source));
+        if let Some((.., home)) =
+            homes.find(|(.., home)| !moves_all && volumes.node_of(&home.project) == Some(step.from))
+        {
+            return Err(format!(
+                "{target} has data at its home, in {}, which would become stale: to move it anyway, run skein node \
+                 drain {name} --move-data",
+                home.path
+            ));
+        }
+        // The step chooses again when it starts, perhaps on a leader that has not asked the nodes.
+        step.avoid.extend(self.unable_nodes(&work.replicas));
+        planned.extend(work.replicas.into_iter().map(|replica| (replica, to)));
+        Ok((step, to))
+    }
+
+    /// Data stays where it is once the reboot that it makes way for will not happen.
+    pub(in crate::volume_tasks) fn cancel_needless_moves(&self) -> Option<Transition> {
+        self.tasks.active_operations().find_map(|operation| {
+            let OperationKind::MoveForReboot(node) = operation.kind else { return None };
+            let reboot = self.state.node(node).and_then(|node| node.reboot());
+            let is_needless = reboot.is_none_or(|reboot| reboot.step != RebootStep::Queued)
+                || operation.steps.iter().any(OperationStep::is_unsuccessful);
+            is_needless.then(|| self.cancel_operation(operation.id, "the reboot was canceled or skipped"))?
+        })
     }
 
     pub(in crate::volume_tasks) fn start_move_step(

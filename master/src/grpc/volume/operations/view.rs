@@ -83,6 +83,7 @@ pub(super) fn describe(
         OperationKind::MoveData => "move-data",
         OperationKind::CopyStack(CopyPurpose::Clone) => "clone-stack",
         OperationKind::CopyStack(purpose) => purpose.name(),
+        OperationKind::MoveForReboot(_) => "move-for-reboot",
         OperationKind::DrainNode(_) => "drain-node",
         OperationKind::RetireNode(_) => "retire-node",
     };

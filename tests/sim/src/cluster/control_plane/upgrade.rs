@@ -27,7 +27,7 @@ impl SimCluster {
             .state
             .services()
             .any(|one| one.spec.container.image == VOLUME_IMAGE && !one.spec.is_in_project());
-        if (matches!(action, Action::RetireNode(_))
+        if (matches!(action, Action::RetireNode(_) | Action::RebootAllWithData)
             || (has_image_volume && matches!(action, Action::Service(..) | Action::Deploy(_))))
             && let Some(line) = self.upgrade()
         {

@@ -59,7 +59,7 @@ impl SimSystem {
 }
 
 impl SimCluster {
-    pub(in crate::cluster) fn request_reboots(&mut self, allow_interruption: bool) -> Option<String> {
+    pub(in crate::cluster) fn request_reboots(&mut self, allow_interruption: bool, move_data: bool) -> Option<String> {
         let leader = self.raft.leader?;
         let force = allow_interruption && self.masters.len() == 1;
         for node in &mut self.nodes {
@@ -67,9 +67,10 @@ impl SimCluster {
             node.system.owes_reboot = true;
         }
         let nodes = self.nodes.iter().map(|node| node.id).collect();
-        let options = RebootOptions { allow_interruption, force, ..RebootOptions::default() };
+        let options = RebootOptions { allow_interruption, force, move_data, scheduled: false };
         self.propose_maintenance(leader, self.raft.epoch, MaintenanceCommand::Queue { nodes, options });
-        Some(format!("reboot all nodes{}", if allow_interruption { ", allowing interruptions" } else { "" }))
+        let data = if move_data { ", moving their data" } else { "" };
+        Some(format!("reboot all nodes{data}{}", if allow_interruption { ", allowing interruptions" } else { "" }))
     }
 
     pub(in crate::cluster) fn master_health(&self, master: usize) -> Vec<MasterHealth> {
