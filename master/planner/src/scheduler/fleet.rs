@@ -45,7 +45,7 @@ pub(super) struct LabelDomains {
 pub(super) const WHOLE_BUSY: u32 = 20;
 
 /// Load, measured load, number of instances, position.
-type OrderKey = (u64, u32, u32, u32);
+type OrderKey = (u64, u32, u32, usize);
 
 pub(super) const NONE: u32 = u32::MAX;
 
@@ -70,9 +70,9 @@ pub(super) struct NodeTable<'a> {
     order: Option<BTreeSet<OrderKey>>,
     /// Instances of the group's service on each node.
     pub(super) same: Vec<u32>,
-    same_at: Vec<u32>,
+    same_at: Vec<usize>,
     /// Positions in the order in which they changed.
-    pub(super) changed: Vec<u32>,
+    pub(super) changed: Vec<usize>,
     largest: Resources,
     largest_bank: BTreeMap<u32, u64>,
     domains: BTreeMap<String, Rc<LabelDomains>>,
@@ -123,13 +123,12 @@ impl<'a> NodeTable<'a> {
             order.remove(&before);
             order.insert(after);
         }
-        self.changed.push(u32::try_from(position).unwrap_or(u32::MAX));
+        self.changed.push(position);
     }
 
     /// Loads are not negative, so their bits sort like their values.
     fn order_key(&self, position: usize) -> OrderKey {
-        let place = u32::try_from(position).unwrap_or(NONE);
-        (self.load[position].to_bits(), self.busy[position], self.instances[position], place)
+        (self.load[position].to_bits(), self.busy[position], self.instances[position], position)
     }
 
     pub(super) fn keep_order(&mut self) {
@@ -139,7 +138,7 @@ impl<'a> NodeTable<'a> {
     }
 
     /// Positions, the least loaded first; empty before [`NodeTable::keep_order`] was called.
-    pub(super) fn emptiest(&self) -> impl Iterator<Item = u32> {
+    pub(super) fn emptiest(&self) -> impl Iterator<Item = usize> {
         self.order.iter().flatten().map(|(.., position)| *position)
     }
 
@@ -168,14 +167,14 @@ impl<'a> NodeTable<'a> {
     /// Replaces the counts of the previous service.
     pub(super) fn count_same(&mut self, positions: impl Iterator<Item = usize>) {
         for position in self.same_at.drain(..) {
-            self.same[position as usize] = 0;
+            self.same[position] = 0;
         }
         positions.for_each(|position| self.add_same(position));
     }
 
     pub(super) fn add_same(&mut self, position: usize) {
         self.same[position] = self.same[position].saturating_add(1);
-        self.same_at.push(u32::try_from(position).unwrap_or(0));
+        self.same_at.push(position);
     }
 
     pub(super) fn domains(&mut self, label: &str) -> Rc<LabelDomains> {

@@ -105,8 +105,7 @@ impl WorkloadMix {
         if self.now.len() != fleet.rooms.len() {
             self.now = fleet.rooms.iter().map(|room| of(self, room)).collect();
         } else {
-            for position in &fleet.changed[self.seen..] {
-                let position = *position as usize;
+            for &position in &fleet.changed[self.seen..] {
                 self.now[position] = of(self, &fleet.rooms[position]);
             }
         }

@@ -83,7 +83,7 @@ pub(super) struct PreemptionState<'a> {
 }
 
 /// Lower is better: the highest priority among the victims, their number, and the position.
-type VictimSetCost = (u8, usize, u32);
+type VictimSetCost = (u8, usize, usize);
 
 impl<'a> Scheduler<'a> {
     /// Excludes instances that the current plan stops. They cannot be preempted, and count as missing in their
@@ -137,9 +137,7 @@ impl<'a> Scheduler<'a> {
                 self.promise(position, group.spec.placement.priority);
             }
         }
-        let wanted = positions.len();
-        let positions = positions.into_iter().filter_map(|position| u32::try_from(position).ok());
-        self.make_victims(&work, threshold, wanted, positions)
+        self.make_victims(&work, threshold, positions.len(), positions.into_iter())
     }
 
     /// The highest priority that this one can preempt; `None` when no service has a low enough priority.
@@ -172,7 +170,7 @@ impl<'a> Scheduler<'a> {
         work: &GroupContext<'a>,
         threshold: u8,
         wanted: usize,
-        positions: impl Iterator<Item = u32>,
+        positions: impl Iterator<Item = usize>,
     ) -> Vec<Preemption> {
         let mut heap = BinaryHeap::new();
         for position in positions {
@@ -188,7 +186,7 @@ impl<'a> Scheduler<'a> {
             match self.helpful_victims(work, threshold, position) {
                 Some((now, victims)) if now <= key => {
                     found.push(self.evict(position, &victims));
-                    self.promise(position as usize, work.need.policy.priority);
+                    self.promise(position, work.need.policy.priority);
                 }
                 Some((now, _)) => heap.push(Reverse(now)),
                 None => {}
@@ -215,12 +213,11 @@ impl<'a> Scheduler<'a> {
 
     /// Nodes where the instance fits once everything that is stopping has stopped.
     fn nodes_freeing_capacity(&self, work: &GroupContext<'_>, wanted: usize) -> Vec<usize> {
-        let fits = |position: &usize| {
-            let place = *position;
-            if self.preemptions.promised.contains_key(&place) {
+        let fits = |&position: &usize| {
+            if self.preemptions.promised.contains_key(&position) {
                 return false;
             }
-            let room = &self.fleet.rooms[place];
+            let room = &self.fleet.rooms[position];
             let leaving = self.state.instances_on(room.node.id);
             let leaving = leaving.filter(|i| i.occupies().is_some() && i.desired > DesiredState::Run);
             let (mut freed, mut devices) = (FreedResources::default(), Vec::new());
@@ -231,7 +228,7 @@ impl<'a> Scheduler<'a> {
                 }
             }
             let frees = freed != FreedResources::default() || !devices.is_empty();
-            frees && self.would_fit(&work.need, place, freed, devices.into_iter())
+            frees && self.would_fit(&work.need, position, freed, devices.into_iter())
         };
         // Only nodes where something is stopping need the check.
         let stopping = self.state.stopping_nodes();
@@ -270,11 +267,11 @@ impl<'a> Scheduler<'a> {
         &self,
         work: &GroupContext<'_>,
         threshold: u8,
-        position: u32,
+        position: usize,
     ) -> Option<(VictimSetCost, Vec<VictimCandidate<'a>>)> {
-        let place = position as usize;
-        let missing = self.fleet.rooms[place].missing_memory(work.required_memory);
-        if missing > 0 && self.would_fit(&work.need, place, FreedResources::default(), std::iter::empty()) {
+        let missing = self.fleet.rooms[position].missing_memory(work.required_memory);
+        if missing > 0 && self.would_fit(&work.need, position, FreedResources::default(), std::iter::empty())
+        {
             return None;
         }
         self.victims(work, threshold, position).filter(|(_, victims)| {
@@ -289,12 +286,11 @@ impl<'a> Scheduler<'a> {
         &self,
         work: &GroupContext<'_>,
         threshold: u8,
-        position: u32,
+        position: usize,
     ) -> Option<(VictimSetCost, Vec<VictimCandidate<'a>>)> {
-        let place = position as usize;
-        let room = &self.fleet.rooms[place];
-        if self.preemptions.promised.contains_key(&place)
-            || work.topology.refusal(place, self.fleet.same[place]).is_some()
+        let room = &self.fleet.rooms[position];
+        if self.preemptions.promised.contains_key(&position)
+            || work.topology.refusal(position, self.fleet.same[position]).is_some()
             || filter::host_ports(room, &work.need, &self.ports).is_some()
         {
             return None;
@@ -303,7 +299,7 @@ impl<'a> Scheduler<'a> {
         let mut freed = FreedResources::default();
         let mut taken: BTreeMap<ServiceId, u32> = BTreeMap::new();
         let mut fits = false;
-        for candidate in &self.preemptions.candidates[place] {
+        for candidate in &self.preemptions.candidates[position] {
             if candidate.priority > threshold {
                 break;
             }
@@ -315,7 +311,7 @@ impl<'a> Scheduler<'a> {
             *used += 1;
             freed = freed.and(candidate.frees);
             chosen.push(candidate.clone());
-            fits = self.would_fit(&work.need, place, freed, devices(&chosen, None));
+            fits = self.would_fit(&work.need, position, freed, devices(&chosen, None));
             if fits {
                 break;
             }
@@ -326,7 +322,7 @@ impl<'a> Scheduler<'a> {
         // Spare the victims that are not needed, highest priority first.
         for number in (0..chosen.len()).rev() {
             let without = freed.without(chosen[number].frees);
-            if self.would_fit(&work.need, place, without, devices(&chosen, Some(number))) {
+            if self.would_fit(&work.need, position, without, devices(&chosen, Some(number))) {
                 freed = without;
                 chosen.remove(number);
             }
@@ -339,14 +335,14 @@ impl<'a> Scheduler<'a> {
         self.preemptions.budget.get(&service).copied().unwrap_or(0)
     }
 
-    fn evict(&mut self, position: u32, victims: &[VictimCandidate<'a>]) -> Preemption {
+    fn evict(&mut self, position: usize, victims: &[VictimCandidate<'a>]) -> Preemption {
         for victim in victims {
             let left = self.budget(victim.instance.service).saturating_sub(1);
             self.preemptions.budget.insert(victim.instance.service, left);
             self.preemptions.gone.insert(victim.instance.id);
         }
         Preemption {
-            node: self.fleet.rooms[position as usize].node.id,
+            node: self.fleet.rooms[position].node.id,
             victims: victims.iter().map(|victim| victim.instance.id).collect(),
         }
     }

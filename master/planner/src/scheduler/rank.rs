@@ -36,12 +36,12 @@ const POOLED_COST: f64 = 50.0;
 
 pub(super) enum NodeRanking {
     Scan,
-    Buckets { buckets: Vec<DomainBucket>, blocked: Vec<u32> },
+    Buckets { buckets: Vec<DomainBucket>, blocked: Vec<usize> },
 }
 
 pub(super) struct DomainBucket {
     tuple: DomainTuple,
-    heap: BinaryHeap<Reverse<(RankingScore, u32)>>,
+    heap: BinaryHeap<Reverse<(RankingScore, usize)>>,
 }
 
 /// A node where the slot failed, with the number of failures and the latest of them.
@@ -50,7 +50,7 @@ struct FailedOnNode {
     latest: Option<usize>,
     score: RankingScore,
     bucket: usize,
-    position: u32,
+    position: usize,
 }
 
 impl Scheduler<'_> {
@@ -63,14 +63,11 @@ impl Scheduler<'_> {
             return NodeRanking::Scan;
         }
         let price = self.price(work);
-        let mut by_tuple: BTreeMap<DomainTuple, Vec<Reverse<(RankingScore, u32)>>> = BTreeMap::new();
+        let mut by_tuple: BTreeMap<DomainTuple, Vec<Reverse<(RankingScore, usize)>>> = BTreeMap::new();
         for position in work.eligible.positions.iter().copied() {
-            if self.has_room(work, position as usize) {
-                let score = self.score(work, price, position as usize);
-                by_tuple
-                    .entry(work.topology.tuple(position as usize))
-                    .or_default()
-                    .push(Reverse((score, position)));
+            if self.has_room(work, position) {
+                let score = self.score(work, price, position);
+                by_tuple.entry(work.topology.tuple(position)).or_default().push(Reverse((score, position)));
             }
         }
         let bucket = |(tuple, nodes): (DomainTuple, Vec<_>)| DomainBucket { tuple, heap: nodes.into() };
@@ -115,8 +112,7 @@ impl Scheduler<'_> {
     ) -> RankingScore {
         let wish = if work.topology.is_plain() { 0.0 } else { work.topology.node_preference_score(position) };
         let cost = self.resources(work, price, position) - self.weights.constraints * wish;
-        let cold = !work.warm.is_empty()
-            && !u32::try_from(position).is_ok_and(|position| work.warm.contains(&position));
+        let cold = !work.warm.is_empty() && !work.warm.contains(&position);
         RankingScore {
             cost,
             cold,
@@ -146,8 +142,7 @@ impl Scheduler<'_> {
         if work.need.strategy != PlacementStrategy::Spread || !work.warm.is_empty() || measured {
             return None;
         }
-        let emptiest = self.fleet.emptiest().take(MAX_TRIES);
-        emptiest.map(|position| position as usize).find(|position| {
+        self.fleet.emptiest().take(MAX_TRIES).find(|position| {
             work.eligible.contains(*position)
                 && self.fleet.same[*position] == 0
                 && work.failures_on(*position) == 0
@@ -165,7 +160,7 @@ impl Scheduler<'_> {
         }
         let price = self.price(work);
         let mut best: Option<(RankingScore, usize)> = None;
-        for position in work.eligible.positions.iter().map(|position| *position as usize) {
+        for position in work.eligible.positions.iter().copied() {
             if self.fleet.cpu[position] < work.need.reservation.cpu_millis
                 || self.fleet.memory[position] < work.need.reservation.memory_bytes
             {
@@ -200,7 +195,7 @@ impl Scheduler<'_> {
     /// The best node without a stale copy of the item's volumes. Such items are rare, so all nodes are compared.
     pub(super) fn best_without_copy(&self, work: &GroupContext<'_>, item: &PlacementItem) -> Option<usize> {
         let price = self.price(work);
-        let eligible = work.eligible.positions.iter().map(|position| *position as usize);
+        let eligible = work.eligible.positions.iter().copied();
         let possible = eligible.filter(|position| {
             self.belongs_elsewhere(item, *position).is_none() && self.refusal(work, *position).is_none()
         });
@@ -222,31 +217,30 @@ impl Scheduler<'_> {
         &self,
         work: &GroupContext<'_>,
         buckets: &mut [DomainBucket],
-        blocked: &mut Vec<u32>,
+        blocked: &mut Vec<usize>,
         failed_on: &[NodeId],
     ) -> Option<usize> {
         let mut aside: Vec<FailedOnNode> = Vec::new();
         let mut found = None;
         while let Some(bucket) = self.best_bucket(work, buckets) {
             let Some(Reverse((score, position))) = buckets[bucket].heap.pop() else { break };
-            let place = position as usize;
-            if !self.has_room(work, place) {
+            if !self.has_room(work, position) {
                 continue;
             }
-            if !work.topology.admits_node(place, self.fleet.same[place]) {
+            if !work.topology.admits_node(position, self.fleet.same[position]) {
                 blocked.push(position);
                 continue;
             }
-            let (failures, latest) = failures(failed_on, self.fleet.rooms[place].node.id);
+            let (failures, latest) = failures(failed_on, self.fleet.rooms[position].node.id);
             if failures == 0 {
-                found = Some(place);
+                found = Some(position);
                 break;
             }
             aside.push(FailedOnNode { failures, latest, score, bucket, position });
         }
         aside.sort_by_key(|aside| (aside.failures, aside.latest, aside.score, aside.position));
         let mut aside = aside.into_iter();
-        let found = found.or_else(|| aside.next().map(|aside| aside.position as usize));
+        let found = found.or_else(|| aside.next().map(|aside| aside.position));
         for aside in aside {
             buckets[aside.bucket].heap.push(Reverse((aside.score, aside.position)));
         }
@@ -257,7 +251,7 @@ impl Scheduler<'_> {
         if let [only] = buckets {
             return (!only.heap.is_empty() && work.topology.admits(&only.tuple)).then_some(0);
         }
-        let mut best: Option<(RankingScore, u32, usize)> = None;
+        let mut best: Option<(RankingScore, usize, usize)> = None;
         for (number, bucket) in buckets.iter().enumerate() {
             let Some(Reverse((score, position))) = bucket.heap.peek() else { continue };
             if !work.topology.admits(&bucket.tuple) {
@@ -284,13 +278,13 @@ impl Scheduler<'_> {
         let NodeRanking::Buckets { buckets, blocked } = ranking else { return };
         let price = self.price(work);
         let unblocked = if frees { std::mem::take(blocked) } else { Vec::new() };
-        for place in unblocked.into_iter().map(|place| place as usize).chain([position]) {
+        for place in unblocked.into_iter().chain([position]) {
             if !self.has_room(work, place) {
                 continue;
             }
             let tuple = work.topology.tuple(place);
             if let Ok(bucket) = buckets.binary_search_by(|bucket| bucket.tuple.cmp(&tuple)) {
-                let entry = (self.score(work, price, place), u32::try_from(place).unwrap_or(u32::MAX));
+                let entry = (self.score(work, price, place), place);
                 buckets[bucket].heap.push(Reverse(entry));
             }
         }

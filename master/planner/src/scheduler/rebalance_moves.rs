@@ -26,7 +26,7 @@ use skein_common::{
 use super::{
     PlacementGroup, Scheduler,
     fleet::{LabelDomains, NONE, scarcest_permille},
-    work::GroupContext,
+    work::{GroupContext, count},
 };
 
 /// A service, and where its instances are or will be once all current changes are done.
@@ -185,8 +185,7 @@ impl<'a> Scheduler<'a> {
                 Some(((replica.instance, self.fleet.position(replica.node)?, replica.movable), replica.size))
             })
             .collect();
-        let mut same = BTreeMap::new();
-        replicas.iter().for_each(|(_, position, _)| *same.entry(*position).or_default() += 1);
+        let same = count(replicas.iter().map(|(_, position, _)| *position));
         let keys = keys.into_iter().map(|key| {
             let domains = match &key {
                 TopologyKey::Node => None,
@@ -233,7 +232,7 @@ impl<'a> Scheduler<'a> {
         let mut best: Option<(Vec<i64>, u32, u32, FoundMove)> = None;
         for (from, replica) in sources {
             let loaded = self.load(field, from, Resources::ZERO);
-            for to in side.work.eligible.positions.iter().map(|position| *position as usize) {
+            for to in side.work.eligible.positions.iter().copied() {
                 let Some(key) = side.improves(from, to).filter(|_| allows(from, to)) else { continue };
                 let changes: Vec<i64> = side.keys.iter().map(|key| key.change(from, to)).collect();
                 // Among equal moves, prefer the fullest source, then the emptiest target.
@@ -505,7 +504,7 @@ impl ServiceMoves<'_> {
     fn may_improve(&self) -> bool {
         self.keys.iter().any(|key| {
             let most = key.count.values().max().copied().unwrap_or(0);
-            let domain = |position: &u32| key.domain(*position as usize);
+            let domain = |position: &usize| key.domain(*position);
             let counts = self.work.eligible.positions.iter().map(domain).filter(|domain| *domain != NONE);
             let least = counts.map(|domain| key.count.get(&domain).copied().unwrap_or(0)).min();
             key.count.get(&NONE).is_some_and(|outside| *outside > 0)

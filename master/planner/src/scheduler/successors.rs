@@ -20,7 +20,7 @@ impl Scheduler<'_> {
         let old = self.state.instance(item.replaces?).filter(|old| old.is_live() && !is_move)?;
         let from = self.fleet.position(old.node?)?;
         let needs_own_node = needs_own_node(spec);
-        let others = work.eligible.positions.iter().map(|position| *position as usize);
+        let others = work.eligible.positions.iter().copied();
         iter::once(from).chain(others).find(|&to| {
             let node = self.fleet.rooms[to].node.id;
             let same = self.fleet.same[to].saturating_sub(u32::from(to == from));

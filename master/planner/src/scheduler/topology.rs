@@ -92,7 +92,7 @@ impl TopologyRules {
         name: &str,
         presence: &ServiceLocations<'_, '_>,
         fleet: &mut NodeTable<'_>,
-        eligible: &[u32],
+        eligible: &[usize],
     ) -> Self {
         let policy = need.policy;
         let mut topology = Self { max_per_node: policy.max_replicas_per_node, ..Self::default() };
@@ -107,7 +107,7 @@ impl TopologyRules {
             let mut sizes = BTreeMap::new();
             let mut seen = vec![false; count.by_domain.len()];
             for position in eligible {
-                let domain = topology.domain(count.scope, *position as usize);
+                let domain = topology.domain(count.scope, *position);
                 if domain != NONE && !std::mem::replace(&mut seen[domain as usize], true) {
                     *sizes.entry(count.by_domain[domain as usize]).or_default() += 1;
                 }

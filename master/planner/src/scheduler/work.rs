@@ -31,15 +31,15 @@ pub(super) struct GroupContext<'a> {
     pub(super) topology: TopologyRules,
     pub(super) class: ClassKey,
     /// Nodes that have the image, as far as the service's own instances show; only known for small groups.
-    pub(super) warm: BTreeSet<u32>,
+    pub(super) warm: BTreeSet<usize>,
     /// Recent failures of the service, by position. Each costs as much as one more instance on that node.
-    pub(super) failures: BTreeMap<u32, u32>,
+    pub(super) failures: BTreeMap<usize, u32>,
 }
 
 /// Nodes that pass the static filters.
 pub(super) struct EligibleNodes {
     /// In ascending order.
-    pub(super) positions: Vec<u32>,
+    pub(super) positions: Vec<usize>,
     passes: Vec<bool>,
 }
 
@@ -66,9 +66,9 @@ const MAX_WARM: usize = 64;
 const MAX_COSTS: usize = 512;
 
 impl EligibleNodes {
-    fn of(positions: Vec<u32>, nodes: usize) -> Self {
+    fn of(positions: Vec<usize>, nodes: usize) -> Self {
         let mut passes = vec![false; nodes];
-        positions.iter().for_each(|position| passes[*position as usize] = true);
+        positions.iter().for_each(|position| passes[*position] = true);
         Self { positions, passes }
     }
 
@@ -80,8 +80,7 @@ impl EligibleNodes {
 impl GroupContext<'_> {
     /// Number of recent failures of the service on the node.
     pub(super) fn failures_on(&self, position: usize) -> u32 {
-        let known = u32::try_from(position).ok().filter(|_| !self.failures.is_empty());
-        known.and_then(|position| self.failures.get(&position)).copied().unwrap_or(0)
+        self.failures.get(&position).copied().unwrap_or(0)
     }
 }
 
@@ -108,7 +107,7 @@ impl<'a> Scheduler<'a> {
         let eligible = match self.standing.get(&key) {
             Some(known) => Rc::clone(known),
             None => {
-                let rooms = (0u32..).zip(&self.fleet.rooms);
+                let rooms = self.fleet.rooms.iter().enumerate();
                 let passing = rooms.filter(|(_, room)| filter::static_filters(room, &need).is_none());
                 let positions = passing.map(|(position, _)| position).collect();
                 let passing = Rc::new(EligibleNodes::of(positions, self.fleet.rooms.len()));
@@ -158,31 +157,23 @@ impl<'a> Scheduler<'a> {
     }
 
     fn leaving(&self, group: &PlacementGroup<'a>) -> BTreeMap<usize, u32> {
-        let mut leaving = BTreeMap::new();
         let mut replaced: BTreeSet<_> = group.items.iter().filter_map(|item| item.replaces).collect();
         if replaced.is_empty() {
-            return leaving;
+            return BTreeMap::new();
         }
         let instances = || self.state.instances_of(group.service);
         replaced.extend(instances().filter(|one| one.is_live()).filter_map(|one| one.beside));
         let gone = instances().filter(|one| !one.is_live() || replaced.contains(&one.id));
-        for position in gone.filter_map(|one| self.fleet.position(one.occupies()?)) {
-            *leaving.entry(position).or_default() += 1;
-        }
-        leaving
+        count(gone.filter_map(|one| self.fleet.position(one.occupies()?)))
     }
 
-    fn failures(&self, service: ServiceId) -> BTreeMap<u32, u32> {
-        let mut failures = BTreeMap::new();
+    fn failures(&self, service: ServiceId) -> BTreeMap<usize, u32> {
         let failed = self.state.instances_of(service).filter(|instance| instance.has_failed());
         let lately = failed.filter(|one| self.state.time().since(one.observed.at) < BACKOFF_TRUST);
-        for position in lately.filter_map(|instance| self.fleet.position(instance.node?)) {
-            *failures.entry(u32::try_from(position).unwrap_or(u32::MAX)).or_default() += 1;
-        }
-        failures
+        count(lately.filter_map(|instance| self.fleet.position(instance.node?)))
     }
 
-    fn warm(&self, group: &PlacementGroup<'a>) -> BTreeSet<u32> {
+    fn warm(&self, group: &PlacementGroup<'a>) -> BTreeSet<usize> {
         if group.items.len() > MAX_WARM {
             return BTreeSet::new();
         }
@@ -193,8 +184,7 @@ impl<'a> Scheduler<'a> {
                 && phase != InstancePhase::Rejected
                 && self.state.spec_of(instance).is_some_and(|spec| spec.container.image == *image)
         });
-        let positions = pulled.filter_map(|instance| self.fleet.position(instance.node?));
-        positions.filter_map(|position| u32::try_from(position).ok()).collect()
+        pulled.filter_map(|instance| self.fleet.position(instance.node?)).collect()
     }
 
     /// Brings the costs of the work's class up to date.
@@ -224,8 +214,7 @@ impl<'a> Scheduler<'a> {
                 *known.entry(state).or_insert_with(|| mix.cost(&self.fleet, &work.need, position))
             }));
         } else {
-            for position in &self.fleet.changed[costs.seen..] {
-                let position = *position as usize;
+            for &position in &self.fleet.changed[costs.seen..] {
                 costs.values[position] = mix.cost(&self.fleet, &work.need, position);
             }
         }
@@ -241,4 +230,11 @@ impl ClassKey {
             asks: asks.to_vec(),
         }
     }
+}
+
+/// How often each position occurs.
+pub(super) fn count(positions: impl Iterator<Item = usize>) -> BTreeMap<usize, u32> {
+    let mut counts = BTreeMap::new();
+    positions.for_each(|position| *counts.entry(position).or_default() += 1);
+    counts
 }

@@ -110,7 +110,7 @@ impl<'a> Scheduler<'a> {
                 && self.fits(field, to, Resources { cpu_millis: 0, ..size })
                 && self.load(field, to, size) < self.load(field, from, Resources::ZERO) / 4 * 3
         };
-        let targets = side.work.eligible.positions.iter().map(|to| *to as usize);
+        let targets = side.work.eligible.positions.iter().copied();
         let targets = targets
             .filter(|to| (self.fits(field, *to, size) || helps_anyway(*to)) && self.admits(side, from, *to));
         targets.min_by_key(|to| {
