@@ -423,10 +423,9 @@ impl ContainerRuntime for DockerRuntime {
 
     async fn resize(&self, id: &str, size: TerminalSize) -> Result<(), RuntimeError> {
         let options = ResizeContainerTTYOptions { h: size.rows.into(), w: size.columns.into() };
-        let limit = self.connection.limits.read;
         let answer = self
             .connection
-            .call(limit, |docker| async move { docker.resize_container_tty(id, options).await })
+            .query(|docker| async move { docker.resize_container_tty(id, options).await })
             .await;
         answer.map_err(|error| error.on_change(id))
     }

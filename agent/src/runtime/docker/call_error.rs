@@ -5,6 +5,8 @@
 //!
 //! See `agent/core` for how the agent reacts.
 
+use std::time::Duration;
+
 use bollard::errors::Error as BollardError;
 use serde::Deserialize;
 use skein_common::cause::{EngineCause, RegistryRefusal};
@@ -29,6 +31,10 @@ pub(super) enum CallError {
 }
 
 impl CallError {
+    pub(super) fn late(limit: Duration) -> Self {
+        Self::NoAnswer(format!("no response within {limit:?}"))
+    }
+
     pub(super) fn is(&self, wanted: u16) -> bool {
         matches!(self, Self::Refused { status, .. } if *status == wanted)
     }
@@ -100,6 +106,11 @@ impl CallError {
     }
 }
 
+/// `None` = the engine does not have the object.
+pub(super) fn if_found<T>(answer: Result<T, CallError>) -> Result<Option<T>, CallError> {
+    answer.map(Some).or_else(|error| if error.is(404) { Ok(None) } else { Err(error) })
+}
+
 /// Strips the uninformative prefix from `driver failed programming external connectivity on endpoint skein-web-1-…
 /// (59f4…): Bind for 0.0.0.0:80 failed: port is already allocated`.
 fn without_endpoint(message: &str) -> &str {
@@ -130,11 +141,7 @@ impl From<BollardError> for CallError {
 
 /// Returns the root cause (`Connection refused`) without the client's wrapper errors.
 fn root(error: &dyn std::error::Error) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    innermost.to_string()
+    std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error).to_string()
 }
 
 /// Extracts the message from the body of an error response.
@@ -152,8 +159,7 @@ pub(super) fn message(body: &[u8]) -> String {
 
 pub(super) fn shortened(mut message: String) -> String {
     if message.len() > LONGEST_MESSAGE {
-        let end = message.floor_char_boundary(LONGEST_MESSAGE);
-        message.truncate(end);
+        message.truncate(message.floor_char_boundary(LONGEST_MESSAGE));
         message.push('…');
     }
     message

@@ -9,9 +9,8 @@
 mod bridge;
 
 use std::{
-    fs,
-    future::Future,
-    io,
+    collections::HashMap,
+    fs, io,
     path::Path,
     sync::{
         Arc,
@@ -20,7 +19,10 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker, errors::Error as BollardError};
+use bollard::{
+    API_DEFAULT_VERSION, BollardRequest, Docker, errors::Error as BollardError,
+    models::ContainerInspectResponse,
+};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::{
@@ -38,7 +40,7 @@ use tokio::{
     time,
 };
 
-use super::call_error::{CallError, message};
+use super::call_error::{CallError, if_found, message};
 use crate::runtime::RuntimeError;
 
 /// The API version of Docker 20.10.
@@ -131,10 +133,7 @@ impl EngineConnection {
             let docker = self.docker().await?;
             request(docker).await.map_err(CallError::from)
         };
-        let answer = time::timeout(limit, whole)
-            .await
-            .unwrap_or_else(|_| Err(CallError::NoAnswer(format!("no response within {limit:?}"))));
-        match answer {
+        match time::timeout(limit, whole).await.unwrap_or_else(|_| Err(CallError::late(limit))) {
             Err(CallError::Refused { status: 400, message }) if EngineCause::ApiVersion.matches(&message) => {
                 self.reset_negotiated_version();
                 Err(CallError::NoAnswer(message))
@@ -143,12 +142,20 @@ impl EngineConnection {
         }
     }
 
+    /// Makes a call that the engine responds to immediately.
+    pub async fn query<T, F>(&self, request: impl FnOnce(Docker) -> F) -> Result<T, CallError>
+    where
+        F: Future<Output = Result<T, BollardError>>,
+    {
+        self.call(self.limits.read, request).await
+    }
+
     /// Makes a call that reads `what`.
     pub async fn read<T, F>(&self, what: &str, request: impl FnOnce(Docker) -> F) -> Result<T, RuntimeError>
     where
         F: Future<Output = Result<T, BollardError>>,
     {
-        self.call(self.limits.read, request).await.map_err(|error| error.on_read(what))
+        self.query(request).await.map_err(|error| error.on_read(what))
     }
 
     /// Makes a call that changes `what`.
@@ -159,10 +166,28 @@ impl EngineConnection {
         self.call(self.limits.change, request).await.map_err(|error| error.on_change(what))
     }
 
+    /// Makes a call that removes `what`, which may be missing.
+    pub async fn remove<T, F>(
+        &self,
+        what: &str,
+        request: impl FnOnce(Docker) -> F,
+    ) -> Result<(), RuntimeError>
+    where
+        F: Future<Output = Result<T, BollardError>>,
+    {
+        if_found(self.call(self.limits.change, request).await)
+            .map(drop)
+            .map_err(|error| error.on_change(what))
+    }
+
+    pub async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, CallError> {
+        self.call(self.limits.start, |docker| async move { docker.inspect_container(id, None).await }).await
+    }
+
     /// Reads a resource into a type that has only the fields that the agent needs. bollard's types require fields that
     /// some engines omit, such as an image's `RootFS.Type` with the containerd image store.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
-        self.call(self.limits.read, |docker| async move {
+        self.query(|docker| async move {
             let request = Request::get(format!("/v{}/{path}", docker.client_version()));
             let request = request.header(HOST, "docker").body(Empty::<Bytes>::new())?;
             let (mut sender, connection) =
@@ -245,6 +270,11 @@ impl EngineConnection {
         };
         docker.map_err(CallError::from)
     }
+}
+
+/// The filters of a listing, with one value each.
+pub(super) fn filters<const N: usize>(all: [(&str, &str); N]) -> Option<HashMap<String, Vec<String>>> {
+    Some(all.map(|(key, value)| (key.to_owned(), vec![value.to_owned()])).into())
 }
 
 /// Adds the API version to the request path. bollard negotiates a version but omits it from requests, which selects the

@@ -13,9 +13,8 @@ use std::{
     time::Duration,
 };
 
-use bollard::{
-    Docker,
-    query_parameters::{ContainerArchiveInfoOptions, DownloadFromContainerOptions, UploadToContainerOptions},
+use bollard::query_parameters::{
+    ContainerArchiveInfoOptions, DownloadFromContainerOptions, UploadToContainerOptions,
 };
 use bytes::Bytes;
 use futures_util::{
@@ -31,7 +30,7 @@ use tokio_util::io::ReaderStream;
 
 use super::{
     super::{ContainerPath, ContainerStream, ExecOutput, RuntimeError},
-    call_error::CallError,
+    call_error::{CallError, if_found},
     connection::EngineConnection,
 };
 
@@ -101,14 +100,13 @@ pub(super) async fn from_path(
     id: &str,
     path: &str,
 ) -> Result<ContainerStream, RuntimeError> {
-    let docker = client(connection, id).await?;
+    let docker = connection.read(id, |docker| async { Ok(docker) }).await?;
     copy_limits::check(connection, id, path).await?;
     let options = DownloadFromContainerOptions { path: path.to_owned() };
     let mut archive = docker.download_from_container(id, Some(options)).boxed();
     // If the engine rejects the request, the error is the first item.
     let first = timeout(connection.limits.start, archive.next()).await;
-    let late = || CallError::NoAnswer(format!("no response within {:?}", connection.limits.start));
-    let first = first.map_err(|_| late().on_change(id))?.transpose();
+    let first = first.map_err(|_| CallError::late(connection.limits.start).on_change(id))?.transpose();
     let first = first.map_err(|error| CallError::from(error).on_change(id))?;
     let archive = iter(first.map(Ok)).chain(archive);
     let id = id.to_owned();
@@ -125,7 +123,7 @@ pub(super) async fn to_path(
     id: &str,
     path: &str,
 ) -> Result<ContainerStream, RuntimeError> {
-    let docker = client(connection, id).await?;
+    let docker = connection.read(id, |docker| async { Ok(docker) }).await?;
     copy_limits::check(connection, id, path).await?;
     let (found, folder) = look_up(connection, id, path).await?;
     let (input, archive) = duplex(PIECE);
@@ -147,10 +145,6 @@ pub(super) async fn to_path(
     Ok(ContainerStream { path: Some(found), ..stream(output, input) })
 }
 
-async fn client(connection: &EngineConnection, id: &str) -> Result<Docker, RuntimeError> {
-    connection.read(id, |docker| async { Ok(docker) }).await
-}
-
 /// Resolves symlinks. Returns the resolved path, and the directory to extract the archive into.
 async fn look_up(
     connection: &EngineConnection,
@@ -160,18 +154,13 @@ async fn look_up(
     let mut path = path.to_owned();
     for _ in 0..MAX_LINKS {
         let options = ContainerArchiveInfoOptions { path: path.clone() };
-        let limit = connection.limits.read;
         let answer = connection
-            .call(limit, |docker| async move { docker.get_container_archive_info(id, Some(options)).await })
+            .query(|docker| async move { docker.get_container_archive_info(id, Some(options)).await })
             .await;
         let (folder, name) = split(&path);
-        let found = match answer {
-            Ok(found) => found,
-            // The response has no body, so a missing container cannot be distinguished from a missing path.
-            Err(error) if error.is(404) => {
-                return Ok((ContainerPath { exists: false, is_folder: false, name }, folder));
-            }
-            Err(error) => return Err(error.on_change(id)),
+        // The response has no body, so a missing container cannot be distinguished from a missing path.
+        let Some(found) = if_found(answer).map_err(|error| error.on_change(id))? else {
+            return Ok((ContainerPath { exists: false, is_folder: false, name }, folder));
         };
         if found.file_mode & IS_LINK != 0 && !found.link_target.is_empty() {
             path = join(&folder, &found.link_target);

@@ -128,23 +128,18 @@ async fn subscribe(connection: &EngineConnection, owner: Owner) -> Result<Subscr
     let options = EventsOptions {
         since: Some(format!("{}.{:09}", since.as_secs(), since.subsec_nanos())),
         until: None,
-        filters: Some(filters(owner)),
+        filters: Some(HashMap::from([
+            ("type".to_owned(), vec!["container".to_owned()]),
+            ("label".to_owned(), labels::filter(owner, None)),
+            ("event".to_owned(), ACTIONS.map(str::to_owned).to_vec()),
+        ])),
     };
     let docker = connection.docker().await?;
     Ok(docker.events(Some(options)).map(|event| event.map_err(CallError::from)).boxed())
 }
 
 async fn ping(connection: &EngineConnection) -> Result<(), CallError> {
-    let limit = connection.limits.read;
-    connection.call(limit, |docker| async move { docker.ping().await }).await.map(drop)
-}
-
-fn filters(owner: Owner) -> HashMap<String, Vec<String>> {
-    HashMap::from([
-        ("type".to_owned(), vec!["container".to_owned()]),
-        ("label".to_owned(), labels::filter(owner, None)),
-        ("event".to_owned(), ACTIONS.map(str::to_owned).to_vec()),
-    ])
+    connection.query(|docker| async move { docker.ping().await }).await.map(drop)
 }
 
 fn changed(message: &EventMessage) -> Option<RuntimeEvent> {

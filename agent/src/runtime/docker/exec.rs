@@ -13,6 +13,7 @@ mod termination;
 use std::{fs, io, time::Duration};
 
 use bollard::{
+    Docker,
     exec::{ResizeExecOptions, StartExecOptions},
     models::ExecConfig,
 };
@@ -24,7 +25,6 @@ use futures_util::{
 use rustix::process::Pid;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf},
-    task,
     time::{self, Instant},
 };
 
@@ -33,6 +33,7 @@ use super::{
     call_error::{CallError, message},
     connection::{EngineConnection, RawEngineStream},
 };
+use crate::host::blocking;
 
 /// The maximum size of an output chunk.
 const PIECE: usize = 32 * 1024;
@@ -74,13 +75,8 @@ pub(super) async fn start_detached(
     exec: &str,
 ) -> Result<(), RuntimeError> {
     let options = Some(StartExecOptions { detach: true, ..StartExecOptions::default() });
-    let started = connection
-        .call(
-            connection.limits.start,
-            |docker| async move { docker.start_exec(exec, options).await.map(drop) },
-        )
-        .await;
-    started.map_err(|error| error.on_change(container))
+    let start = |docker: Docker| async move { docker.start_exec(exec, options).await.map(drop) };
+    connection.call(connection.limits.start, start).await.map_err(|error| error.on_change(container))
 }
 
 /// Connects to the main process.
@@ -104,8 +100,7 @@ async fn attach(
     tty: bool,
 ) -> Result<Streams, CallError> {
     let upgraded = time::timeout(connection.limits.start, upgrade(connection, path, body)).await;
-    let late = |_| CallError::NoAnswer(format!("no response within {:?}", connection.limits.start));
-    let (wire, bytes) = upgraded.unwrap_or_else(|elapsed| Err(late(elapsed)))?;
+    let (wire, bytes) = upgraded.map_err(|_| CallError::late(connection.limits.start))??;
     let (read, write) = tokio::io::split(wire);
     let output = OutputDemuxer { read, bytes, tty, frame: Frame::default() };
     let output = stream::unfold(output, |mut output| async move { Some((output.next().await?, output)) });
@@ -225,9 +220,7 @@ pub(super) async fn resize(
     size: TerminalSize,
 ) -> Result<(), RuntimeError> {
     let options = ResizeExecOptions { height: size.rows, width: size.columns };
-    let answer = connection
-        .call(connection.limits.read, |docker| async move { docker.resize_exec(exec, options).await })
-        .await;
+    let answer = connection.query(|docker| async move { docker.resize_exec(exec, options).await }).await;
     answer.map_err(|error| error.on_change(exec))
 }
 
@@ -256,8 +249,7 @@ pub(super) async fn end(connection: &EngineConnection, exec: &str) -> Result<(),
     let failed = |error: io::Error| RuntimeError::Failed(format!("failed to terminate the command: {error}"));
     let Some(pid) = inspect(connection, exec).await?.local_process().map_err(failed)? else { return Ok(()) };
     // This continues if the caller is canceled, so no process stays stopped.
-    let terminated = task::spawn_blocking(move || termination::terminate(pid)).await;
-    terminated.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(failed)?;
+    blocking(move || termination::terminate(pid)).await.map_err(failed)?;
     exit(connection, exec).await.map(drop)
 }
 

@@ -28,7 +28,7 @@ use self::earlier_runs::EarlierRuns;
 use super::{
     super::{ContainerRuntime as _, ContainerStatus, ContainerView, RuntimeError},
     DockerRuntime,
-    connection::EngineConnection,
+    connection::{EngineConnection, filters},
 };
 
 /// The engine's default network. It does not exist if the engine is configured to have none.
@@ -109,16 +109,10 @@ impl DockerRuntime {
                 let kills = past_events(&self.connection, &view.id, "kill").await?;
                 let mut signals: Vec<_> = kills.iter().filter_map(catchable_signal).collect();
                 signals.retain(|(_, at)| *at >= started_at);
-                let end = ExitEvidence {
-                    finished_at: *finished_at,
-                    engine_started_at,
-                    signalled_at: signals
-                        .iter()
-                        .filter(|(signal, _)| *signal == stop_signal)
-                        .map(|(_, at)| *at)
-                        .max(),
-                    stop_grace,
-                };
+                let stops = signals.iter().filter(|(signal, _)| *signal == stop_signal);
+                let signalled_at = stops.map(|(_, at)| *at).max();
+                let end =
+                    ExitEvidence { finished_at: *finished_at, engine_started_at, signalled_at, stop_grace };
                 let mut verdict = Interruption::of(end);
                 // Docker takes any signal for a stop, unless the container declares one.
                 if verdict.is_none() && *exit_code == 0 && !declares_signal {
@@ -176,11 +170,8 @@ impl DockerRuntime {
 }
 
 async fn engine_started_at(connection: &EngineConnection) -> Result<Option<Timestamp>, RuntimeError> {
-    let limit = connection.limits.read;
-    let answer = connection
-        .call(limit, |docker| async move { docker.inspect_network(DEFAULT_NETWORK, None).await })
-        .await;
-    match answer {
+    match connection.query(|docker| async move { docker.inspect_network(DEFAULT_NETWORK, None).await }).await
+    {
         Ok(network) => Ok(network.created.as_deref().and_then(Timestamp::parse_rfc3339)),
         Err(error) if error.is(404) => started_without_bridge(connection).await,
         Err(error) => Err(error.on_read(DEFAULT_NETWORK)),
@@ -200,17 +191,12 @@ async fn past_events(
     id: &str,
     action: &str,
 ) -> Result<Vec<EventMessage>, RuntimeError> {
-    let filter = |name: &str, value: &str| (name.to_owned(), vec![value.to_owned()]);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let options = EventsOptions {
         // All events that the engine has retained.
         since: Some("1".to_owned()),
         until: Some(format!("{}.{:09}", now.as_secs(), now.subsec_nanos())),
-        filters: Some(HashMap::from([
-            filter("type", "container"),
-            filter("container", id),
-            filter("event", action),
-        ])),
+        filters: filters([("type", "container"), ("container", id), ("event", action)]),
     };
     connection
         .read(id, |docker| async move {

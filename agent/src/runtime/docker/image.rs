@@ -23,7 +23,7 @@ use skein_images::ImageProvenance;
 
 use super::{
     super::{ContainerConfig, ContainerView, ImageOrigin, RuntimeError, StoredImage, container_name},
-    call_error::CallError,
+    call_error::{CallError, if_found},
     connection::EngineConnection,
     labels,
 };
@@ -130,11 +130,7 @@ pub(super) async fn inspect(
     connection: &EngineConnection,
     image: &str,
 ) -> Result<Option<ImageInspect>, RuntimeError> {
-    match connection.get(&format!("images/{image}/json")).await {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if error.is(404) => Ok(None),
-        Err(error) => Err(error.on_read(image)),
-    }
+    if_found(connection.get(&format!("images/{image}/json")).await).map_err(|error| error.on_read(image))
 }
 
 pub(super) async fn list(connection: &EngineConnection) -> Result<Vec<StoredImage>, RuntimeError> {
@@ -154,17 +150,8 @@ pub(super) async fn list(connection: &EngineConnection) -> Result<Vec<StoredImag
 
 /// Removes an image without force, so it is kept if a container uses it or it has other tags.
 pub(super) async fn delete(connection: &EngineConnection, image: &str) -> Result<(), RuntimeError> {
-    let limit = connection.limits.change;
-    let answer = connection
-        .call(
-            limit,
-            |docker| async move { docker.remove_image(image, None::<RemoveImageOptions>, None).await },
-        )
-        .await;
-    match answer {
-        Err(error) if !error.is(404) => Err(error.on_change(image)),
-        _ => Ok(()),
-    }
+    let options = None::<RemoveImageOptions>;
+    connection.remove(image, |docker| async move { docker.remove_image(image, options, None).await }).await
 }
 
 pub(super) async fn load(
@@ -172,7 +159,7 @@ pub(super) async fn load(
     image: &str,
     archive: BoxStream<'static, Bytes>,
 ) -> Result<(), RuntimeError> {
-    let docker = connection.call(connection.limits.read, |docker| async { Ok(docker) }).await;
+    let docker = connection.query(|docker| async { Ok(docker) }).await;
     let docker = docker.map_err(|error| error.on_pull(image))?;
     let options = ImportImageOptions { quiet: true, ..ImportImageOptions::default() };
     let mut messages = docker.import_image(options, bollard::body_stream(archive), None).boxed();

@@ -16,6 +16,7 @@ use skein_common::{InstanceId, service::DEFAULT_STOP_GRACE};
 use super::{
     DockerRuntime,
     bind_addresses::{address_of, is_local_address},
+    call_error::if_found,
     image, labels, network, sidecars, view,
     volumes::volume_watch,
 };
@@ -90,11 +91,7 @@ impl DockerRuntime {
         let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
         let (stop_signal, routed_at) = (view::stop_signal(&container), network::routed_address(&container));
         let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
-        let declares_signal = container
-            .config
-            .iter()
-            .filter_map(|config| config.stop_signal.as_deref())
-            .any(|name| !name.is_empty());
+        let declares_signal = view::declared_signal(&container).is_some_and(|name| !name.is_empty());
         let is_paused = self.paused.is_by_user(&container);
         let name = container.name.clone().unwrap_or_default();
         let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
@@ -124,17 +121,7 @@ impl DockerRuntime {
         &self,
         id: &str,
     ) -> Result<Option<ContainerInspectResponse>, RuntimeError> {
-        let answer =
-            self.connection
-                .call(self.connection.limits.start, |docker| async move {
-                    docker.inspect_container(id, None).await
-                })
-                .await;
-        match answer {
-            Ok(container) => Ok(Some(container)),
-            Err(error) if error.is(404) => Ok(None),
-            Err(error) => Err(error.on_read(id)),
-        }
+        if_found(self.connection.inspect(id).await).map_err(|error| error.on_read(id))
     }
 
     /// A hostname can resolve to a different local address each time. A container whose ports are bound to any local

@@ -2,13 +2,20 @@
 
 use std::time::Duration;
 
-use bollard::query_parameters::{
-    KillContainerOptions, RemoveContainerOptions, StartContainerOptions, StopContainerOptions,
+use bollard::{
+    Docker,
+    query_parameters::{
+        KillContainerOptions, RemoveContainerOptions, StartContainerOptions, StopContainerOptions,
+    },
 };
 use skein_common::{cause::EngineCause, instance::assignment::Assignment, signal::Signal};
 use tokio::time::{self, Instant};
 
-use super::{DockerRuntime, body, call_error::CallError, cpu_weight, migrate, view};
+use super::{
+    DockerRuntime, body,
+    call_error::{CallError, if_found},
+    cpu_weight, migrate, view,
+};
 use crate::runtime::{ContainerRuntime as _, RuntimeError};
 
 /// How often to check whether another removal of the same container has finished.
@@ -17,14 +24,11 @@ const REMOVAL_POLL: Duration = Duration::from_millis(100);
 impl DockerRuntime {
     /// If the start is rejected, the container is removed to release its name, unless it has run before.
     pub(super) async fn start_container(&self, id: &str) -> Result<(), RuntimeError> {
-        let limit = self.connection.limits.start;
-        let answer =
-            self.connection
-                .call(limit, |docker| async move {
-                    docker.start_container(id, None::<StartContainerOptions>).await
-                })
-                .await;
-        let Err(error) = answer else { return Ok(()) };
+        let start =
+            |docker: Docker| async move { docker.start_container(id, None::<StartContainerOptions>).await };
+        let Err(error) = self.connection.call(self.connection.limits.start, start).await else {
+            return Ok(());
+        };
         let error = error.on_change(id);
         if let RuntimeError::Rejected(_) = &error
             && !self.runs.contains(id)
@@ -43,14 +47,8 @@ impl DockerRuntime {
         self.ends.record_agent_stop(id);
         let options = StopContainerOptions { t: Some(body::whole_seconds(grace)), signal: None };
         let limit = grace.saturating_add(self.connection.limits.change);
-        let answer = self
-            .connection
-            .call(limit, |docker| async move { docker.stop_container(id, Some(options)).await })
-            .await;
-        match answer {
-            Err(error) if !error.is(404) => Err(error.on_change(id)),
-            _ => Ok(()),
-        }
+        let stop = |docker: Docker| async move { docker.stop_container(id, Some(options)).await };
+        if_found(self.connection.call(limit, stop).await).map(drop).map_err(|error| error.on_change(id))
     }
 
     pub(super) async fn signal_container(&self, id: &str, signal: Signal) -> Result<bool, RuntimeError> {
@@ -59,7 +57,7 @@ impl DockerRuntime {
             return Ok(false);
         }
         let options = KillContainerOptions { signal: signal.to_string() };
-        let kill = |docker: bollard::Docker| async move { docker.kill_container(id, Some(options)).await };
+        let kill = |docker: Docker| async move { docker.kill_container(id, Some(options)).await };
         self.connection.change(id, kill).await.map(|()| true)
     }
 
@@ -82,8 +80,8 @@ impl DockerRuntime {
             if profile.has_nvidia_toolkit {
                 return Ok(());
             }
-            let inspect = |docker: bollard::Docker| async move { docker.inspect_container(id, None).await };
-            let found = self.connection.call(self.connection.limits.read, inspect).await;
+            let inspect = |docker: Docker| async move { docker.inspect_container(id, None).await };
+            let found = self.connection.query(inspect).await;
             let host = found.map_err(|error| error.on_change(id))?.host_config.unwrap_or_default();
             let Some(raise) = migrate::raised_weight(host.cpu_shares, update.cpu_shares) else {
                 return Ok(());
@@ -97,12 +95,8 @@ impl DockerRuntime {
         let retains = self.volume_watch.as_ref().is_some_and(|watch| watch.retains_volumes_of(id));
         let options =
             RemoveContainerOptions { v: !retains, force: true, ..RemoveContainerOptions::default() };
-        let limit = self.connection.limits.change;
-        let answer = self
-            .connection
-            .call(limit, |docker| async move { docker.remove_container(id, Some(options)).await })
-            .await;
-        match answer {
+        let remove = |docker: Docker| async move { docker.remove_container(id, Some(options)).await };
+        match self.connection.call(self.connection.limits.change, remove).await {
             Err(CallError::Refused { status: 409, message })
                 if EngineCause::RemovalInProgress.matches(&message) =>
             {

@@ -10,7 +10,7 @@ use std::{collections::VecDeque, time::Duration};
 use bollard::{Docker, container::LogOutput, errors::Error as BollardError, query_parameters::LogsOptions};
 use bytes::{Bytes, BytesMut};
 use futures_util::{
-    StreamExt,
+    StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
 use skein_common::Timestamp;
@@ -32,13 +32,14 @@ const NOT_IMPLEMENTED: u16 = 501;
 type Frames = BoxStream<'static, Result<LogOutput, BollardError>>;
 
 /// The incomplete line of stdout or stderr.
+#[derive(Default)]
 struct PartialLine {
-    stderr: bool,
     at: Timestamp,
     bytes: BytesMut,
 }
 
 /// Splits frames into lines.
+#[derive(Default)]
 struct LogLineSplitter {
     stdout: PartialLine,
     stderr: PartialLine,
@@ -60,16 +61,10 @@ pub(super) fn logs(
     id: String,
     query: LogQuery,
 ) -> BoxStream<'static, Result<LogLine, RuntimeError>> {
-    let since = query.since.unwrap_or_default();
-    stream::once(open(connection, id, query))
-        .flat_map(move |opened| match opened {
-            Ok(mut logs) => {
-                logs.lines.since = since;
-                stream::unfold(logs, |mut logs| async move { Some((logs.next().await?, logs)) }).boxed()
-            }
-            Err(error) => stream::once(async { Err(error) }).boxed(),
-        })
-        .boxed()
+    let read = |logs| {
+        stream::unfold(logs, |mut logs: ContainerLogReader| async move { Some((logs.next().await?, logs)) })
+    };
+    stream::once(open(connection, id, query)).map_ok(read).try_flatten().boxed()
 }
 
 async fn open(
@@ -77,12 +72,11 @@ async fn open(
     id: String,
     query: LogQuery,
 ) -> Result<ContainerLogReader, RuntimeError> {
-    let limit = connection.limits.read;
-    let client = connection.call(limit, |docker| async { Ok(docker) }).await;
-    let docker = client.map_err(|error| error.on_read(&id))?;
-    let idle = (!query.follow).then_some(limit);
+    let docker = connection.read(&id, |docker| async { Ok(docker) }).await?;
+    let idle = (!query.follow).then_some(connection.limits.read);
     let frames = frames(&docker, &id, query);
-    Ok(ContainerLogReader { frames, id, lines: LogLineSplitter::default(), idle, ended: false })
+    let lines = LogLineSplitter { since: query.since.unwrap_or_default(), ..LogLineSplitter::default() };
+    Ok(ContainerLogReader { frames, id, lines, idle, ended: false })
 }
 
 fn frames(docker: &Docker, id: &str, query: LogQuery) -> Frames {
@@ -149,18 +143,6 @@ fn reject_error_frame(frame: LogOutput) -> Result<LogOutput, CallError> {
     Ok(frame)
 }
 
-impl Default for LogLineSplitter {
-    fn default() -> Self {
-        let empty = |stderr| PartialLine { stderr, at: Timestamp::default(), bytes: BytesMut::new() };
-        Self {
-            stdout: empty(false),
-            stderr: empty(true),
-            since: Timestamp::default(),
-            ready: VecDeque::new(),
-        }
-    }
-}
-
 impl LogLineSplitter {
     fn take(&mut self, frame: LogOutput) {
         let is_stderr = matches!(frame, LogOutput::StdErr { .. });
@@ -168,6 +150,9 @@ impl LogLineSplitter {
         let to = if is_stderr { &mut self.stderr } else { &mut self.stdout };
         let (at, rest) = split_time(frame.into_bytes());
         let mut rest = if is_terminal { strip_chunk_timestamps(rest) } else { rest };
+        let mut push = |at, line| {
+            self.ready.extend((at >= self.since).then_some(LogLine { stderr: is_stderr, at, line }))
+        };
         while !rest.is_empty() {
             if to.bytes.is_empty() {
                 to.at = at.unwrap_or(to.at);
@@ -181,32 +166,24 @@ impl LogLineSplitter {
             }
             // Most lines arrive whole, and are not copied.
             if is_line && to.bytes.is_empty() {
-                push(&mut self.ready, self.since, to, taken);
+                push(to.at, taken);
                 continue;
             }
             to.bytes.extend_from_slice(&taken);
             // A full part waits for the next byte, which may be its newline.
             if is_line || !rest.is_empty() {
-                let line = to.bytes.split().freeze();
-                push(&mut self.ready, self.since, to, line);
+                push(to.at, to.bytes.split().freeze());
             }
         }
     }
 
     /// Flushes the last lines if they have no trailing newline.
     fn finish(&mut self) {
-        for rest in [&mut self.stdout, &mut self.stderr] {
-            if !rest.bytes.is_empty() {
-                let line = rest.bytes.split().freeze();
-                push(&mut self.ready, self.since, rest, line);
+        for (stderr, rest) in [(false, &mut self.stdout), (true, &mut self.stderr)] {
+            if !rest.bytes.is_empty() && rest.at >= self.since {
+                self.ready.push_back(LogLine { stderr, at: rest.at, line: rest.bytes.split().freeze() });
             }
         }
-    }
-}
-
-fn push(ready: &mut VecDeque<LogLine>, since: Timestamp, from: &PartialLine, line: Bytes) {
-    if from.at >= since {
-        ready.push_back(LogLine { stderr: from.stderr, at: from.at, line });
     }
 }
 

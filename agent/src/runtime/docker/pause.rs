@@ -109,11 +109,9 @@ impl PausedContainerIds {
         for _ in 0..ATTEMPTS {
             self.frozen.wait_for_thaw(container).await;
             wait_for_starting_execs(connection, container).await.map_err(failed)?;
-            let limit = connection.limits.change;
             connection
-                .call(limit, |docker| async move { docker.pause_container(container).await })
-                .await
-                .map_err(failed)?;
+                .change(container, |docker| async move { docker.pause_container(container).await })
+                .await?;
             let collided =
                 time::timeout(INSPECTED_WITHIN, has_starting_exec(connection, container, false)).await;
             if matches!(collided, Ok(Ok(false))) {

@@ -68,8 +68,7 @@ impl EngineProfileCache {
         profile.has_nvidia_toolkit = env::split_paths(&env::var_os("PATH").unwrap_or_default())
             .any(|directory| NVIDIA_HOOKS.iter().any(|hook| directory.join(hook).is_file()));
         if info.cgroup_version == "2" {
-            let version =
-                connection.call(connection.limits.read, |docker| async move { docker.version().await });
+            let version = connection.query(|docker| async move { docker.version().await });
             let mut components = version.await?.components.into_iter().flatten();
             profile.curves_cpu_shares = components.any(|one| cpu_weight::is_curved(&one.name, &one.version));
         }

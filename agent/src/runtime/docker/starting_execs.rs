@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{self, Instant};
 
-use super::{call_error::CallError, connection::EngineConnection};
+use super::{
+    call_error::{CallError, if_found},
+    connection::EngineConnection,
+};
 
 const POLL: Duration = Duration::from_millis(20);
 /// An exec that was created, but not started within this time, has been abandoned by its client.
@@ -30,15 +33,9 @@ pub(super) async fn has_starting_exec(
     or_created: bool,
 ) -> Result<bool, CallError> {
     let limit = connection.limits.start;
-    let found = connection
-        .call(limit, |docker| async move { docker.inspect_container(container, None).await })
-        .await?;
-    for exec in found.exec_ids.unwrap_or_default() {
-        let exec =
-            match connection.call(limit, |docker| async move { docker.inspect_exec(&exec).await }).await {
-                Err(error) if error.is(404) => continue,
-                found => found?,
-            };
+    for exec in connection.inspect(container).await?.exec_ids.unwrap_or_default() {
+        let found = connection.call(limit, |docker| async move { docker.inspect_exec(&exec).await }).await;
+        let Some(exec) = if_found(found)? else { continue };
         if exec.pid.unwrap_or(0) == 0
             && exec.exit_code.is_none()
             && (or_created || exec.running == Some(true))

@@ -1,7 +1,7 @@
 //! Ends Docker's dependence on Skein's network driver. Once the driver is gone, Docker waits for it whenever it touches
 //! one of its networks or their containers.
 
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 
 use bollard::{
     Docker,
@@ -10,7 +10,7 @@ use bollard::{
 use futures_util::future::try_join_all;
 use skein_agent_network::driver::NAME;
 
-use super::{super::RuntimeError, DockerRuntime};
+use super::{super::RuntimeError, DockerRuntime, connection::filters};
 
 /// Docker applies each container's own grace period.
 const TIMEOUT: Duration = Duration::from_mins(10);
@@ -22,8 +22,9 @@ impl DockerRuntime {
     /// The engine is unavailable or rejects a step.
     pub async fn remove_routed_networks(&self, on_stop: &dyn Fn(&str, &str)) -> Result<(), RuntimeError> {
         let removal = self.connection.call(TIMEOUT, |docker| async move {
-            let networks =
-                docker.list_networks(Some(ListNetworksOptions { filters: filter("driver", NAME) })).await?;
+            let networks = docker
+                .list_networks(Some(ListNetworksOptions { filters: filters([("driver", NAME)]) }))
+                .await?;
             let ids = networks.iter().filter_map(|network| network.id.as_deref());
             try_join_all(ids.map(|id| remove(&docker, id, on_stop))).await
         });
@@ -36,8 +37,10 @@ async fn remove(
     network: &str,
     on_stop: &dyn Fn(&str, &str),
 ) -> Result<(), bollard::errors::Error> {
-    let options =
-        ListContainersOptions { filters: filter("network", network), ..ListContainersOptions::default() };
+    let options = ListContainersOptions {
+        filters: filters([("network", network)]),
+        ..ListContainersOptions::default()
+    };
     let running = docker.list_containers(Some(options)).await?;
     let stops = running.iter().filter_map(|one| {
         let id = one.id.as_deref()?;
@@ -46,8 +49,4 @@ async fn remove(
     });
     try_join_all(stops).await?;
     docker.remove_network(network).await
-}
-
-fn filter(key: &str, value: &str) -> Option<HashMap<String, Vec<String>>> {
-    Some([(key.to_owned(), vec![value.to_owned()])].into())
 }

@@ -77,17 +77,16 @@ pub(super) fn is_running(container: &ContainerInspectResponse) -> bool {
 
 /// The signal from the container's spec or its image.
 pub(super) fn stop_signal(container: &ContainerInspectResponse) -> Signal {
-    let declared = container.config.as_ref().and_then(|config| config.stop_signal.as_deref());
-    declared.and_then(Signal::parse).unwrap_or(Signal::TERM)
+    declared_signal(container).and_then(Signal::parse).unwrap_or(Signal::TERM)
 }
 
-fn is_in(settings: &NetworkSettings, network: &str) -> bool {
-    settings.networks.as_ref().is_some_and(|networks| networks.contains_key(network))
+pub(super) fn declared_signal(container: &ContainerInspectResponse) -> Option<&str> {
+    container.config.as_ref()?.stop_signal.as_deref()
 }
 
 /// Returns the address at which the node reaches the container. A stopped container has none of its own.
 pub(super) fn address(settings: NetworkSettings) -> Option<IpAddr> {
-    if is_in(&settings, HOST) {
+    if settings.networks.as_ref().is_some_and(|networks| networks.contains_key(HOST)) {
         return Some(Ipv4Addr::LOCALHOST.into());
     }
     let mut networks = settings.networks.unwrap_or_default().into_values();

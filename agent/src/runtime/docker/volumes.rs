@@ -12,6 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use bollard::{
+    Docker,
     models::{
         ContainerSummary, ContainerSummaryStateEnum as State, RestartPolicyNameEnum, Volume,
         VolumeCreateRequest,
@@ -33,10 +34,12 @@ const LOCAL_DRIVER: &str = "local";
 impl DockerRuntime {
     async fn all_containers(&self) -> Result<Vec<ContainerSummary>, RuntimeError> {
         let all = ListContainersOptions { all: true, ..ListContainersOptions::default() };
-        let listed = self.connection.call(self.connection.limits.read, |docker| async move {
-            docker.list_containers(Some(all)).await
-        });
-        listed.await.map_err(|error| error.on_read("list"))
+        self.connection.read("list", |docker| async move { docker.list_containers(Some(all)).await }).await
+    }
+
+    async fn all_volumes(&self) -> Result<Vec<Volume>, RuntimeError> {
+        let list = |docker: Docker| async move { docker.list_volumes(None::<ListVolumesOptions>).await };
+        Ok(self.connection.read("volumes", list).await?.volumes.unwrap_or_default())
     }
 
     /// With the restart policy `always`, the engine even starts a container that a user has stopped.
@@ -56,30 +59,19 @@ impl DockerRuntime {
             labels: Some(labels),
             ..VolumeCreateRequest::default()
         };
-        let limit = self.connection.limits.change;
-        let made =
-            self.connection.call(limit, |docker| async move { docker.create_volume(request).await }).await;
-        made.map(|volume| volume.mountpoint.into()).map_err(|error| error.on_change(name))
+        let made = self.connection.change(name, |docker| async move { docker.create_volume(request).await });
+        Ok(made.await?.mountpoint.into())
     }
 }
 
 #[async_trait]
 impl VolumeRuntime for DockerRuntime {
     async fn volume_owners(&self) -> Result<Vec<Owner>, RuntimeError> {
-        let list =
-            |docker: bollard::Docker| async move { docker.list_volumes(None::<ListVolumesOptions>).await };
-        let listed = self.connection.call(self.connection.limits.read, list).await;
-        let volumes = listed.map_err(|error| error.on_read("volumes"))?.volumes.unwrap_or_default();
-        Ok(volumes.iter().filter_map(|volume| labels::owner(&volume.labels)).collect())
+        Ok(self.all_volumes().await?.iter().filter_map(|volume| labels::owner(&volume.labels)).collect())
     }
 
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError> {
-        let limit = self.connection.limits.read;
-        let listed = self
-            .connection
-            .call(limit, |docker| async move { docker.list_volumes(None::<ListVolumesOptions>).await })
-            .await;
-        let volumes = listed.map_err(|error| error.on_read("volumes"))?.volumes.unwrap_or_default();
+        let volumes = self.all_volumes().await?;
         let mut users: HashMap<String, Vec<VolumeUser>> = HashMap::new();
         for mut container in self.all_containers().await? {
             self.runs.history(container.id.as_deref().unwrap_or_default()).relabel(container.labels.as_mut());
@@ -143,10 +135,8 @@ impl VolumeRuntime for DockerRuntime {
     ) -> Result<PathBuf, RuntimeError> {
         let mut labels = labels::of_volume(owner, moved_from);
         // Distinguishes the volume from one that is created again outside Skein.
-        labels.insert(
-            labels::ORIGIN.to_owned(),
-            format!("{}{:016x}", labels::AGENT_ORIGIN, rand::random::<u64>()),
-        );
+        let origin = format!("{}{:016x}", labels::AGENT_ORIGIN, rand::random::<u64>());
+        labels.insert(labels::ORIGIN.to_owned(), origin);
         self.create_labeled_volume(name, labels).await
     }
 
@@ -166,21 +156,12 @@ impl VolumeRuntime for DockerRuntime {
     }
 
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError> {
-        let limit = self.connection.limits.change;
-        let removed = self
-            .connection
-            .call(
-                limit,
-                |docker| async move { docker.remove_volume(name, None::<RemoveVolumeOptions>).await },
-            )
-            .await;
-        match removed {
-            Err(error) if !error.is(404) => Err(error.on_change(name)),
-            _ => {
-                self.volume_watch.iter().for_each(|watch| watch.written.forget(name));
-                Ok(())
-            }
-        }
+        let options = None::<RemoveVolumeOptions>;
+        self.connection
+            .remove(name, |docker| async move { docker.remove_volume(name, options).await })
+            .await?;
+        self.volume_watch.iter().for_each(|watch| watch.written.forget(name));
+        Ok(())
     }
 
     async fn pause(&self, container: &str) -> Result<(), RuntimeError> {

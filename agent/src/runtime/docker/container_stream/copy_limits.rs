@@ -73,9 +73,8 @@ async fn resolve(connection: &EngineConnection, id: &str, path: &str) -> PathBuf
         } else if let Component::Normal(name) = component {
             resolved.push(name);
             let options = Some(ContainerArchiveInfoOptions { path: resolved.display().to_string() });
-            let found = connection.call(connection.limits.read, |docker| async move {
-                docker.get_container_archive_info(id, options).await
-            });
+            let found = connection
+                .query(|docker| async move { docker.get_container_archive_info(id, options).await });
             // The engine reports a link's final target, as an absolute path.
             if let Some(link) = found.await.ok().filter(|found| !found.link_target.is_empty()) {
                 resolved = link.link_target.into();

@@ -52,10 +52,7 @@ pub(crate) async fn prepare(
         cmd: Some(words.to_vec()),
         ..ExecConfig::default()
     };
-    connection
-        .change(id, |docker| async move { docker.create_exec(id, config).await })
-        .await
-        .map(|made| made.id)
+    Ok(connection.change(id, |docker| async move { docker.create_exec(id, config).await }).await?.id)
 }
 
 pub(crate) async fn run(connection: &EngineConnection, exec: &str) -> Result<ExecCompletion, RuntimeError> {
@@ -89,8 +86,7 @@ pub(crate) async fn runs(connection: &EngineConnection, exec: &str) -> Result<bo
 }
 
 async fn inspect(connection: &EngineConnection, exec: &str) -> Result<ExecInspectResponse, RuntimeError> {
-    let limit = connection.limits.read;
-    let answer = connection.call(limit, |docker| async move { docker.inspect_exec(exec).await }).await;
+    let answer = connection.query(|docker| async move { docker.inspect_exec(exec).await }).await;
     answer.map_err(|error| if error.is(404) { error.on_read(exec) } else { error.on_change(exec) })
 }
 

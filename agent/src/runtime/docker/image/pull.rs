@@ -69,8 +69,7 @@ pub(crate) async fn pull(
     progress: &LastPullProgress,
     image: &str,
 ) -> Result<(), RuntimeError> {
-    let limit = connection.limits.read;
-    let docker = connection.call(limit, |docker| async { Ok(docker) }).await;
+    let docker = connection.query(|docker| async { Ok(docker) }).await;
     let docker = docker.map_err(|error| error.on_pull(image))?;
     // Without a tag or digest, the engine would pull all tags.
     let options = CreateImageOptions { from_image: Some(with_tag(image)), ..CreateImageOptions::default() };

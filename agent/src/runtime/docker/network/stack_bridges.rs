@@ -65,8 +65,7 @@ impl StackBridges {
         requested.insert(name.to_owned(), Instant::now());
         let options =
             ListNetworksOptions { filters: Some([("label".to_owned(), labels::filter(owner, None))].into()) };
-        let listed = connection
-            .call(connection.limits.read, |docker| async move { docker.list_networks(Some(options)).await });
+        let listed = connection.query(|docker| async move { docker.list_networks(Some(options)).await });
         let mut own: Vec<String> = listed.await?.into_iter().filter_map(|network| network.name).collect();
         if own.iter().any(|network| network == name) {
             return Ok(());

@@ -17,7 +17,10 @@ use tokio::{sync::Mutex, time::Instant};
 
 use crate::runtime::{
     RuntimeError,
-    docker::{call_error::CallError, connection::EngineConnection},
+    docker::{
+        call_error::CallError,
+        connection::{EngineConnection, filters},
+    },
 };
 
 /// Longer than the creation of a container can take.
@@ -48,7 +51,7 @@ impl StackNetworks {
         let (name, mut requested) = (name(stack), self.requested.lock().await);
         requested.retain(|_, at| at.elapsed() < RESERVED_FOR);
         requested.insert(name.clone(), Instant::now());
-        let options = ListNetworksOptions { filters: Some(filter("name", DRIVER)) };
+        let options = ListNetworksOptions { filters: filters([("name", DRIVER)]) };
         let listed = connection
             .read("networks", |docker| async move { docker.list_networks(Some(options)).await })
             .await?;
@@ -80,11 +83,8 @@ pub(super) async fn create(
     name: &str,
     label: Option<&str>,
 ) -> Result<String, RuntimeError> {
-    let version = connection
-        .read("version", |docker| async move { docker.version().await })
-        .await?
-        .version
-        .unwrap_or_default();
+    let engine = connection.read("version", |docker| async move { docker.version().await }).await?;
+    let version = engine.version.unwrap_or_default();
     if BROKEN_DOCKER_VERSIONS.contains(&version.as_str()) {
         return Err(RuntimeError::Rejected(format!(
             "Docker {version} crashes with network plugins; upgrade Docker"
@@ -97,16 +97,13 @@ pub(super) async fn create(
         ipam: Some(Ipam { driver: Some("null".to_owned()), ..Ipam::default() }),
         ..NetworkCreateRequest::default()
     };
-    connection
-        .change(name, |docker| async move { docker.create_network(request).await })
-        .await
-        .map(|network| network.id)
+    Ok(connection.change(name, |docker| async move { docker.create_network(request).await }).await?.id)
 }
 
 /// Docker itself protects only the networks of running containers.
 pub(super) async fn remove_if_unused(connection: &EngineConnection, name: &str) -> Result<(), CallError> {
     let options =
-        ListContainersOptions { all: true, filters: Some(filter("network", name)), ..Default::default() };
+        ListContainersOptions { all: true, filters: filters([("network", name)]), ..Default::default() };
     let removed = connection.call(connection.limits.change, |docker| async move {
         if docker.list_containers(Some(options)).await?.is_empty() {
             docker.remove_network(name).await?;
@@ -114,8 +111,4 @@ pub(super) async fn remove_if_unused(connection: &EngineConnection, name: &str) 
         Ok(())
     });
     removed.await
-}
-
-fn filter(key: &str, value: &str) -> HashMap<String, Vec<String>> {
-    [(key.to_owned(), vec![value.to_owned()])].into()
 }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bollard::{
+    Docker,
     models::{ContainerBlkioStats, ContainerCpuStats, ContainerNetworkStats, ContainerStatsResponse},
     query_parameters::StatsOptions,
 };
@@ -26,13 +27,8 @@ use crate::{
 
 pub(crate) async fn sample(connection: &EngineConnection, id: &str) -> Result<ContainerSample, RuntimeError> {
     let options = StatsOptions { stream: false, one_shot: true };
-    let answer = connection
-        .call(connection.limits.read, |docker| async move {
-            docker.stats(id, Some(options)).next().await.transpose()
-        })
-        .await
-        .map_err(|error| error.on_read(id))?;
-    answer.and_then(read).ok_or_else(|| RuntimeError::NotFound(id.to_owned()))
+    let stats = |docker: Docker| async move { docker.stats(id, Some(options)).next().await.transpose() };
+    connection.read(id, stats).await?.and_then(read).ok_or_else(|| RuntimeError::NotFound(id.to_owned()))
 }
 
 /// Returns `None` for a container that is not running, for which the engine responds with zeros.
@@ -45,7 +41,7 @@ fn read(stats: ContainerStatsResponse) -> Option<ContainerSample> {
     let inactive_file = part(["total_inactive_file", "inactive_file"]).unwrap_or_default();
     let usage = memory.usage?;
     Some(ContainerSample {
-        at: read_at(stats.read.as_deref())?,
+        at: Timestamp::parse_rfc3339(stats.read.as_deref()?)?,
         cpu: Duration::from_nanos(processor.cpu_usage.as_ref()?.total_usage?),
         throttling: throttling(&processor),
         memory: MemoryGauges {
@@ -100,8 +96,4 @@ fn disk(devices: ContainerBlkioStats) -> Option<DiskBytes> {
         of_kind.filter_map(|line| line.value).sum()
     };
     Some(DiskBytes { read: sum("read"), written: sum("write") })
-}
-
-fn read_at(text: Option<&str>) -> Option<Timestamp> {
-    text.and_then(Timestamp::parse_rfc3339)
 }

@@ -94,14 +94,8 @@ async fn earlier_volumes(
     let filters =
         HashMap::from([("label".to_owned(), labels), ("name".to_owned(), vec!["skein-".to_owned()])]);
     let options = ListContainersOptions { all: true, limit: Some(1), filters: Some(filters), size: false };
-    let listed = connection
-        .call(connection.limits.read, |docker| async move { docker.list_containers(Some(options)).await });
-    let mounts = listed
-        .await
-        .map_err(|error| error.on_read("list"))?
-        .into_iter()
-        .filter_map(|one| one.mounts)
-        .flatten();
+    let listed = connection.read("list", |docker| async move { docker.list_containers(Some(options)).await });
+    let mounts = listed.await?.into_iter().filter_map(|one| one.mounts).flatten();
     Ok(mounts.filter_map(|mount| Some((mount.destination?.into(), mount.name?))).collect())
 }
 

@@ -65,9 +65,6 @@ impl DockerRuntime {
     async fn remove_with_volumes(&self, name: &str) -> Result<(), RuntimeError> {
         let options = Some(RemoveContainerOptions { v: true, ..Default::default() });
         let remove = |docker: bollard::Docker| async move { docker.remove_container(name, options).await };
-        match self.connection.call(self.connection.limits.change, remove).await {
-            Err(error) if !error.is(404) => Err(error.on_change(name)),
-            _ => Ok(()),
-        }
+        self.connection.remove(name, remove).await
     }
 }

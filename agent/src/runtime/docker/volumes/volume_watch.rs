@@ -23,7 +23,7 @@ use super::{anonymous_volumes::VolumeLedger, written_volumes::WrittenVolumes};
 use crate::runtime::{
     ContainerStatus, ContainerView, FILE_VOLUMES, Owner, PROJECT_FILES_LABEL, RuntimeError, RuntimeEvent,
     VolumeRuntime,
-    docker::{connection::EngineConnection, labels},
+    docker::{call_error::if_found, connection::EngineConnection, labels},
 };
 
 const TICK: Duration = Duration::from_secs(1);
@@ -163,14 +163,11 @@ impl VolumeWatch {
     ) -> Result<(), RuntimeError> {
         let name = observed.name.as_str();
         self.record_use(name, observed.anonymous).await;
-        let inspected = connection
-            .call(connection.limits.read, |docker| async move { docker.inspect_volume(name).await })
-            .await;
-        let origin = match inspected {
-            Ok(mut found) => found.labels.remove(labels::ORIGIN).unwrap_or_default(),
-            Err(error) if error.is(404) => return Ok(()),
-            Err(error) => return Err(error.on_read(name)),
+        let inspected = connection.query(|docker| async move { docker.inspect_volume(name).await }).await;
+        let Some(mut found) = if_found(inspected).map_err(|error| error.on_read(name))? else {
+            return Ok(());
         };
+        let origin = found.labels.remove(labels::ORIGIN).unwrap_or_default();
         if !observed.anonymous {
             observed.origin = origin;
         } else if origin.starts_with(labels::AGENT_ORIGIN) {
