@@ -18,6 +18,8 @@ use skein_proto::v1::{
 };
 use skein_volumes_protocol::relay::CHUNK_BYTES;
 
+use crate::host::if_present;
+
 const DIRECTORY: &str = "backups";
 /// In the agent's data directory: a link to the shared directory that the latest backup has used, if any.
 const SHARED_LOCATION: &str = "backup-location";
@@ -188,13 +190,6 @@ fn is_repository_file(path: &str) -> bool {
         ["keys" | "index" | "snapshots", name] => is_id(name),
         ["data", prefix, name] => is_id(name) && name[..2] == *prefix,
         _ => false,
-    }
-}
-
-fn if_present<T>(done: io::Result<T>) -> io::Result<Option<T>> {
-    match done {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        done => done.map(Some),
     }
 }
 

@@ -23,13 +23,14 @@ use std::{
 use parking_lot::Mutex;
 use skein_agent_core::RuntimeError;
 use skein_common::{ConfigId, InstanceId, NodeId, config::ConfigMount};
-use skein_os::durable_file::StagedFile;
+use skein_os::{durable_file::StagedFile, settings::with_causes};
 use skein_proto::v1::{self, agent_service_client::AgentServiceClient};
 use tokio::{sync::watch, task, time::timeout};
 
 use self::secrets_directory::{SecretsDirectory, SecretsDirectoryError};
 use crate::{
     connection::{LeaderSessionStatus, MasterTarget, connect},
+    host::{blocking, if_present},
     runtime::{EngineProfile, FileMount, RegistryLogin},
 };
 
@@ -135,10 +136,8 @@ impl MountedFiles {
             error => error,
         })?;
         let (shared, mount) = (self.shared.clone(), mount.clone());
-        let written = task::spawn_blocking(move || shared.write(&folder, id, &mount, &content)).await;
-        written
-            .unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
-            .map_err(|source| FileError::Disk { name: name(), source })?;
+        let written = blocking(move || shared.write(&folder, id, &mount, &content)).await;
+        written.map_err(|source| FileError::Disk { name: name(), source })?;
         Ok(path)
     }
 
@@ -245,20 +244,13 @@ impl MountedFilesInner {
         let _turn = self.turn.lock();
         let secrets = self.secrets.as_ref().map(|secrets| secrets.path().join(SECRETS));
         // Both directories are always cleaned, so that a failure in one does not leave secrets in the other.
-        let removed = [secrets.as_ref(), self.folder.as_ref()].map(|folder| match folder {
-            Some(folder) => remove_others(folder, homes),
-            None => Ok(()),
-        });
-        removed.into_iter().collect()
+        let remove = |folder: Option<&PathBuf>| folder.map_or(Ok(()), |folder| remove_others(folder, homes));
+        remove(secrets.as_ref()).and(remove(self.folder.as_ref()))
     }
 }
 
 fn remove_others(folder: &Path, homes: &BTreeSet<String>) -> io::Result<()> {
-    let entries = match fs::read_dir(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
+    for entry in if_present(fs::read_dir(folder))?.into_iter().flatten() {
         let entry = entry?;
         if !entry.file_name().to_str().is_some_and(|name| homes.contains(name)) {
             fs::remove_dir_all(entry.path())?;
@@ -283,12 +275,7 @@ fn runtime_error(error: FileError) -> RuntimeError {
     if let FileError::Memory { .. } = error {
         return RuntimeError::Rejected(error.to_string());
     }
-    let mut text = error.to_string();
-    if let Some(source) = std::error::Error::source(&error) {
-        text.push_str(": ");
-        text.push_str(&source.to_string());
-    }
-    RuntimeError::MissingFile(text)
+    RuntimeError::MissingFile(with_causes(&error))
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ use tokio::{sync::watch, task, time};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    host::blocking,
     runtime::{ContainerRuntime, ImageOrigin, RuntimeError},
     usage::RunningContainer,
 };
@@ -169,11 +170,11 @@ impl ImageCleaner {
             return;
         }
         let (folder, content) = (self.folder.clone(), pulled.clone());
-        let written = task::spawn_blocking(move || {
+        let written = blocking(move || {
             let bytes = skein_msgpack::to_vec(&content).map_err(io::Error::other)?;
             durable_file::replace(&folder, FILE, &FORMAT.encode(&bytes))
         });
-        match written.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked))) {
+        match written.await {
             Ok(()) => self.written = pulled,
             Err(error) => {
                 let error = &error as &dyn std::error::Error;

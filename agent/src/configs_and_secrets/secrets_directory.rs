@@ -17,6 +17,8 @@ use rustix::{
 };
 use skein_common::NodeId;
 
+use crate::host::if_present;
+
 /// From the kernel's `magic.h`.
 const TMPFS: FsWord = 0x0102_1994;
 const RAMFS: FsWord = 0x8584_58f6;
@@ -85,10 +87,7 @@ impl SecretsDirectory {
     /// # Errors
     /// A file system operation fails. A missing directory is not an error.
     pub fn remove(&self) -> io::Result<()> {
-        match fs::remove_dir_all(&self.own) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        if_present(fs::remove_dir_all(&self.own)).map(drop)
     }
 }
 

@@ -13,6 +13,8 @@ use skein_common::{Timestamp, access::Digest};
 use skein_os::durable_file;
 use skein_security::key_pair::{new_key, public_key};
 
+use crate::host::if_present;
+
 const KEY: &str = "node.key";
 const NEXT_KEY: &str = "node.key.next";
 const MEMBERSHIP: &str = "membership";
@@ -84,14 +86,13 @@ fn read<T>(
     may_be_damaged: bool,
 ) -> Result<Option<T>, OpenCredentialsError> {
     let path = folder.join(name);
-    match fs::read(&path) {
-        Ok(bytes) => match std::str::from_utf8(&bytes).ok().and_then(parse) {
-            None if !may_be_damaged => Err(OpenCredentialsError::Invalid(path)),
-            found => Ok(found),
-        },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(OpenCredentialsError::Read { path, source }),
-    }
+    let read = if_present(fs::read(&path));
+    let Some(bytes) = read.map_err(|source| OpenCredentialsError::Read { path: path.clone(), source })?
+    else {
+        return Ok(None);
+    };
+    let found = std::str::from_utf8(&bytes).ok().and_then(parse);
+    if found.is_none() && !may_be_damaged { Err(OpenCredentialsError::Invalid(path)) } else { Ok(found) }
 }
 
 /// Without a directory, nothing is saved.
@@ -105,10 +106,7 @@ pub(super) fn save_next_key(folder: Option<&Path>, key: &NodeKey) -> io::Result<
 
 /// A missing key is not an error.
 pub(super) fn remove_next_key(folder: Option<&Path>) -> io::Result<()> {
-    match folder.map(|folder| fs::remove_file(folder.join(NEXT_KEY))) {
-        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    folder.map_or(Ok(()), |folder| if_present(fs::remove_file(folder.join(NEXT_KEY))).map(drop))
 }
 
 /// Replaces the current key with the next key.

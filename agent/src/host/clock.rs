@@ -3,7 +3,7 @@
 //! Invariant: it is monotonic while the agent runs, even if the system clock is changed, because the wall clock is read
 //! only once, at startup. Timestamps from the checkpoint are clamped where they are read.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use skein_common::Timestamp;
 use tokio::time::Instant;
@@ -17,9 +17,7 @@ pub struct Clock {
 impl Clock {
     #[must_use]
     pub fn start() -> Self {
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let unix_ms = u64::try_from(unix.as_millis()).unwrap_or(u64::MAX);
-        Self { began: Timestamp::from_unix_ms(unix_ms), began_at: Instant::now() }
+        Self { began: skein_os::clock::now(), began_at: Instant::now() }
     }
 
     #[must_use]

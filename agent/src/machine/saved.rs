@@ -4,7 +4,7 @@
 
 use std::{
     error::Error,
-    fs, io,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use skein_agent_core::machine::MachineState;
 use skein_common::node::maintenance::MachineOrders;
 use skein_os::durable_file;
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 
-use crate::host::system;
+use crate::host::{blocking, system};
 
 const FILE: &str = "machine.json";
 
@@ -72,8 +72,8 @@ impl SavedMachine {
             }
             let directory = self.directory.clone();
             let writing =
-                spawn_blocking(move || durable_file::replace(&directory, FILE, &serde_json::to_vec(&file)?));
-            if let Err(error) = writing.await.map_err(io::Error::other).flatten() {
+                blocking(move || durable_file::replace(&directory, FILE, &serde_json::to_vec(&file)?));
+            if let Err(error) = writing.await {
                 tracing::warn!(
                     file = FILE,
                     error = &error as &dyn Error,

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use crate::{
+    host::if_present,
     log_archive::{ContainerLog, END_OF_TIME, LineFilter, LogArchive},
     runtime::{ContainerRuntime, LogLine, Owner, RuntimeError},
     worker::WorkerHandle,
@@ -112,10 +113,7 @@ impl NodeLogs {
         let listed = self.containers(None).await.map(|found| containers = found).map_err(io::Error::other);
         futures_util::future::join_all(containers.into_iter().map(|log| self.archive.save(log))).await;
         for name in self.archive.blocking(|archive| archive.list(|_| true)).await? {
-            let mut file = match File::open(self.archive.path(&name)?).await {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                file => file?,
-            };
+            let Some(mut file) = if_present(File::open(self.archive.path(&name)?).await)? else { continue };
             loop {
                 let mut data = Vec::with_capacity(MESSAGE_BYTES);
                 let is_last = file.read_buf(&mut data).await? == 0;

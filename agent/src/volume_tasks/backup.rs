@@ -27,7 +27,6 @@ use tokio::time::Instant;
 use super::{
     LeaderLink, VolumeTaskContext,
     container_command::ConsistencyCommand,
-    directories::blocking,
     home_volumes, pause,
     point::PhaseReporter,
     process::{VolumeProcessInput, VolumeProcessOutput},
@@ -35,7 +34,7 @@ use super::{
     replicated_volumes, result_with_backups, staging, survey,
     volumes::{list_all, list_engine_volumes},
 };
-use crate::{backup_files, runtime::VolumeView, worker::disk_guard};
+use crate::{backup_files, host::blocking, runtime::VolumeView, worker::disk_guard};
 
 pub(super) async fn back_up(
     node: &VolumeTaskContext,

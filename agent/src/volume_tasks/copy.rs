@@ -22,11 +22,14 @@ use skein_volumes_protocol::{
 
 use super::{
     VolumeTaskContext, backup,
-    directories::{self, CONTENT, STAGING, blocking, remove},
+    directories::{self, CONTENT, STAGING, remove},
     on_drop::OnDrop,
     volumes::{list_all, list_engine_volumes},
 };
-use crate::runtime::{ContainerRuntime, VolumeUser, VolumeView};
+use crate::{
+    host::blocking,
+    runtime::{ContainerRuntime, VolumeUser, VolumeView},
+};
 
 const UNFINISHED: &str = "copying";
 

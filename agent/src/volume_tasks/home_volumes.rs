@@ -16,9 +16,10 @@ use skein_proto::v1;
 
 use super::{
     VolumeTaskContext,
-    directories::{CONTENT, blocking},
+    directories::CONTENT,
     journal::{Replacement, RestoreJournal},
 };
+use crate::host::blocking;
 
 /// In the agent's data directory: has the latest [`SOURCE_RECORD`] of each path.
 const SOURCE_RECORDS: &str = "source-records";

@@ -15,6 +15,7 @@ use skein_os::durable_file;
 use skein_volumes_protocol::Backup;
 
 use super::{TaskFailure, directories::remove};
+use crate::host::if_present;
 
 const FILE: &str = "restore-journal";
 
@@ -131,10 +132,7 @@ pub(crate) fn complete_interrupted_restore(data_dir: &Path) {
 
 /// Does not follow a symbolic link.
 pub(super) fn exists(path: &Path) -> io::Result<bool> {
-    match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        found => found.map(|_| true),
-    }
+    Ok(if_present(fs::symlink_metadata(path))?.is_some())
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {

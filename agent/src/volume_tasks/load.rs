@@ -23,11 +23,11 @@ use tokio::{io::AsyncWriteExt, sync::Mutex, time};
 use super::{
     TaskFailure, VolumeTaskContext,
     container_command::{ConsistencyCommand, terminate_on_drop},
-    directories::blocking,
     process::{VolumeProcessEvent, VolumeProcessOutput},
     queue::TaskPermit,
     volumes::list_engine_volumes,
 };
+use crate::host::blocking;
 
 /// Opens the file `$1`, prints `$0`, and waits for a line before it runs the remaining arguments. On EOF, it exits.
 const GATE: &str = r#"exec 3<"$1" && shift && echo "$0" && read -r _ && exec "$@" <&3 3<&-"#;

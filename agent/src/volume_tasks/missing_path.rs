@@ -24,11 +24,12 @@ use skein_volumes_protocol::{
 
 use super::{
     VolumeTaskContext, backup, copy,
-    directories::{CONTENT, blocking},
+    directories::CONTENT,
     queue::TaskPermit,
     restore::{prepare, relative_path, replaced_part},
     volumes::list_all,
 };
+use crate::host::blocking;
 
 /// Returns no backup if the restore needs a stop.
 pub(super) async fn restore(

@@ -8,7 +8,8 @@ use std::fs;
 use skein_os::durable_file;
 use skein_volumes_protocol::{RepositoryConfig, RepositoryOperation};
 
-use super::{VolumeTaskContext, directories::blocking};
+use super::VolumeTaskContext;
+use crate::host::blocking;
 
 /// In the agent's data directory: identifies the outside repository that the node has opened last.
 const FILE: &str = "backup-repository";

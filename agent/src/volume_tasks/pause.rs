@@ -14,8 +14,8 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{VolumeTaskContext, directories::blocking};
-use crate::runtime::ContainerRuntime;
+use super::VolumeTaskContext;
+use crate::{host::blocking, runtime::ContainerRuntime};
 
 /// One container id per line.
 const FILE: &str = "paused-containers";

@@ -9,8 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{VolumeTaskContext, directories::blocking};
-use crate::{mirrors::directories, runtime::VolumeView};
+use super::VolumeTaskContext;
+use crate::{host::blocking, mirrors::directories, runtime::VolumeView};
 
 /// The volumes that the masters have named, and what restores have replaced in them.
 pub(super) async fn list(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, String> {

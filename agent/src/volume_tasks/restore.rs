@@ -24,7 +24,7 @@ use tokio::task;
 
 use super::{
     TaskFailure, VolumeTaskContext, copy,
-    directories::{CONTENT, STAGING, blocking, discard, remove},
+    directories::{CONTENT, STAGING, discard, remove},
     home_volumes,
     journal::{Replacement, RestoreJournal, exists},
     on_drop::OnDrop,
@@ -32,7 +32,7 @@ use super::{
     replicated_volumes,
     volumes::list_all,
 };
-use crate::{mirrors, runtime::VolumeView};
+use crate::{host::blocking, mirrors, runtime::VolumeView};
 
 /// A volume that is being restored.
 pub(super) struct RestoreTarget {

@@ -16,6 +16,8 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 use skein_storage_protocol::paths;
 
+use crate::host::if_present;
+
 /// The most entries that a listing reads in one volume.
 const SMALL: usize = 2_000;
 /// How long a listing waits for the first results of all volumes.
@@ -80,13 +82,13 @@ fn measure(folder: &Path, most: usize) -> io::Result<Option<u64>> {
     }
     let (mut total, mut count, mut linked, mut pending) = (0, 0, HashSet::new(), vec![folder.to_owned()]);
     while let Some(directory) = pending.pop() {
-        for entry in unless_deleted(fs::read_dir(directory))?.into_iter().flatten() {
+        for entry in if_present(fs::read_dir(directory))?.into_iter().flatten() {
             count += 1;
             if count > most {
                 return Ok(None);
             }
             let entry = entry?;
-            let Some(found) = unless_deleted(entry.metadata())? else { continue };
+            let Some(found) = if_present(entry.metadata())? else { continue };
             pending.extend(found.is_dir().then(|| entry.path()));
             if found.is_dir() || found.nlink() < 2 || linked.insert((found.dev(), found.ino())) {
                 total += found.blocks() * BLOCK;
@@ -94,13 +96,6 @@ fn measure(folder: &Path, most: usize) -> io::Result<Option<u64>> {
         }
     }
     Ok(Some(total))
-}
-
-fn unless_deleted<T>(found: io::Result<T>) -> io::Result<Option<T>> {
-    match found {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        found => found.map(Some),
-    }
 }
 
 #[cfg(test)]

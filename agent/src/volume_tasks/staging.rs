@@ -21,8 +21,9 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{VolumeTaskContext, directories::blocking, process};
+use super::{VolumeTaskContext, process};
 use crate::{
+    host::blocking,
     identity::PersistentIdentity,
     runtime::{ContainerRuntime, docker},
 };

@@ -7,7 +7,8 @@ use skein_os::durable_file;
 use skein_proto::v1;
 use skein_volumes_protocol::RepositoryOperation;
 
-use super::{VolumeTaskContext, directories::blocking, open, process};
+use super::{VolumeTaskContext, open, process};
+use crate::host::blocking;
 
 /// Returns the work that remains for `skein-volumes`.
 pub(super) async fn prepare(

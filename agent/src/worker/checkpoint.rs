@@ -13,6 +13,8 @@ use std::{
 use skein_agent_core::AgentCheckpoint;
 use skein_os::durable_file::{self, FileFormat, InvalidFile};
 
+use crate::host::if_present;
+
 const FILE: &str = "checkpoint";
 const FORMAT: FileFormat = FileFormat { mark: *b"SKEINAGT", version: 1 };
 
@@ -53,11 +55,7 @@ pub fn decode(bytes: &[u8]) -> Result<AgentCheckpoint, InvalidCheckpoint> {
 /// A file system operation fails. An invalid file is not an error.
 pub fn load(folder: &Path) -> io::Result<LoadedCheckpoint> {
     let path = folder.join(FILE);
-    let bytes = match fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(LoadedCheckpoint::Absent),
-        Err(error) => return Err(error),
-    };
+    let Some(bytes) = if_present(fs::read(&path))? else { return Ok(LoadedCheckpoint::Absent) };
     match decode(&bytes) {
         Ok(checkpoint) => Ok(LoadedCheckpoint::Found(Box::new(checkpoint))),
         Err(reason) => {

@@ -23,6 +23,8 @@ use skein_common::{instance::assignment::Assignment, service::Mount};
 use skein_os::durable_file;
 use tokio::task;
 
+use crate::host::if_present;
+
 /// Has a file with the mount point for each path that is not on the root file system.
 const DIRECTORY: &str = "mount-points";
 /// Lists the directories in which the engine has kept its volumes, one per line.
@@ -137,10 +139,7 @@ fn check_exist(volumes: &Path, names: &[String]) -> Result<(), String> {
 }
 
 fn read_record(file: &Path) -> Result<Option<String>, String> {
-    match fs::read_to_string(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).map_err(|error| failed("read", file, &error)),
-    }
+    if_present(fs::read_to_string(file)).map_err(|error| failed("read", file, &error))
 }
 
 /// The caller holds [`RECORDS`].

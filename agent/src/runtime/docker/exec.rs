@@ -33,7 +33,7 @@ use super::{
     call_error::{CallError, message},
     connection::{EngineConnection, RawEngineStream},
 };
-use crate::host::blocking;
+use crate::host::{blocking, if_present};
 
 /// The maximum size of an output chunk.
 const PIECE: usize = 32 * 1024;
@@ -270,11 +270,9 @@ impl ExecState {
         if !self.running || self.container.is_empty() {
             return Ok(None);
         }
-        match fs::read_to_string(format!("/proc/{}/cgroup", self.pid)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            // The pid may have been reused.
-            groups => Ok(groups?.contains(&self.container).then(|| Pid::from_raw(self.pid)).flatten()),
-        }
+        let groups = if_present(fs::read_to_string(format!("/proc/{}/cgroup", self.pid)))?;
+        // The pid may have been reused.
+        Ok(groups.filter(|groups| groups.contains(&self.container)).and_then(|_| Pid::from_raw(self.pid)))
     }
 }
 

@@ -20,10 +20,13 @@ use skein_common::{
     cause::RegistryRefusal,
     image::{HUB, HUB_HOST, login_secret, registry},
 };
-use tokio::{process::Command, task};
+use tokio::process::Command;
 
 use super::credential_helper;
-use crate::runtime::RegistryLogin;
+use crate::{
+    host::{blocking, if_present},
+    runtime::RegistryLogin,
+};
 
 /// Docker Hub, as `docker login` stores it.
 const HUB_KEY: &str = "https://index.docker.io/v1/";
@@ -92,8 +95,7 @@ impl DockerCredentialStore {
         let Some(path) = self.file.clone() else {
             return PullCredentials { registry, ..PullCredentials::default() };
         };
-        let read = task::spawn_blocking(move || read(&path)).await;
-        let file = read.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
+        let file = blocking(move || read(&path)).await;
         self.note(file.as_ref().err());
         let file = file.unwrap_or_default();
         let (mut credentials, mut helper_problem) = (file.credentials(&registry), None);
@@ -223,18 +225,12 @@ fn server_of(registry: &str) -> &str {
 
 /// Reads the file. A missing file is treated as empty.
 fn read(path: &Path) -> io::Result<DockerConfigFile> {
-    match fs::read(path) {
-        // Report only the position of the error, never the file's content.
-        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
-            let (line, column) = (error.line(), error.column());
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("invalid JSON at line {line}, column {column}"),
-            )
-        }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(DockerConfigFile::default()),
-        Err(error) => Err(error),
-    }
+    let Some(bytes) = if_present(fs::read(path))? else { return Ok(DockerConfigFile::default()) };
+    // Report only the position of the error, never the file's content.
+    serde_json::from_slice(&bytes).map_err(|error| {
+        let (line, column) = (error.line(), error.column());
+        io::Error::new(io::ErrorKind::InvalidData, format!("invalid JSON at line {line}, column {column}"))
+    })
 }
 
 /// `https://registry.example.com/v1/` → `registry.example.com`.

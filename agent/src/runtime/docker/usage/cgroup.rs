@@ -11,10 +11,10 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
-use skein_common::Timestamp;
+use skein_os::clock::now;
 
 use crate::{
     host::kernel_stats::{Stalls, fields, network},
@@ -259,11 +259,6 @@ fn read(path: PathBuf) -> Option<String> {
 
 fn number(text: &str) -> Option<u64> {
     text.trim().parse().ok()
-}
-
-fn now() -> Timestamp {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp::default() + elapsed
 }
 
 #[cfg(test)]
