@@ -11,6 +11,7 @@ use std::{
     rc::Rc,
 };
 
+use serde_json::Value;
 use skein_output::{self as output, OutputFormat, TableRow};
 
 use crate::{
@@ -95,7 +96,7 @@ impl App {
         } else {
             self.format
         };
-        Ok(self.terminal.print_list_at(items, format, now)?)
+        Ok(self.terminal.print_list(items, format, now)?)
     }
 
     /// Prints one object in the format of `-o`.
@@ -104,6 +105,37 @@ impl App {
     /// When standard output is closed.
     pub fn print_one<T: TableRow>(&self, item: &T) -> Result<()> {
         Ok(self.terminal.print(&output::render_one(item, self.format))?)
+    }
+
+    /// Prints an API message of this type as YAML with `-o yaml`, and otherwise as JSON.
+    ///
+    /// # Errors
+    /// When standard output is closed.
+    pub fn print_message(&self, kind: &str, message: &impl prost::Message) -> Result<()> {
+        let value = output::json::of_message(kind, message);
+        self.print_document(&value, || output::pretty(&value))
+    }
+
+    /// Prints a result that is not a list. `readable` takes the place of the table.
+    ///
+    /// # Errors
+    /// When standard output is closed.
+    pub fn print_document(&self, value: &Value, readable: impl FnOnce() -> String) -> Result<()> {
+        Ok(self.terminal.print(&output::document(self.format, value, readable))?)
+    }
+
+    /// Whether the output is meant for people.
+    pub const fn is_table(&self) -> bool {
+        matches!(self.format, OutputFormat::Table | OutputFormat::Wide)
+    }
+
+    pub const fn is_json_or_yaml(&self) -> bool {
+        matches!(self.format, OutputFormat::Json | OutputFormat::Yaml)
+    }
+
+    /// Writes a warning, even with `--quiet`.
+    pub fn warn(&self, text: &str) {
+        self.terminal.print_stderr(&format!("warning: {text}"));
     }
 
     /// Reports what a command changed: the object itself with `-o json|yaml|name`, otherwise a sentence.

@@ -168,7 +168,7 @@ pub fn report(app: &App, notices: impl IntoIterator<Item = PinNotice>) {
     for PinNotice { service, message, is_warning, .. } in notices {
         let line = printable(&format!("{service}: {message}"));
         if is_warning {
-            app.terminal.print_stderr(&format!("warning: {line}"));
+            app.warn(&line);
         } else {
             app.terminal.note(&line);
         }

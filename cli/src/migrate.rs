@@ -85,8 +85,8 @@ pub async fn settle(app: &App, mut project: Project, effect: CommandEffect) -> R
     match choice {
         StackChoice::Current => {}
         StackChoice::Earlier => {
-            app.terminal.print_stderr(&format!(
-                "warning: using the existing stack {0} for project {current}: set COMPOSE_PROJECT_NAME={0} to keep it, or \
+            app.warn(&format!(
+                "using the existing stack {0} for project {current}: set COMPOSE_PROJECT_NAME={0} to keep it, or \
                  add -p {current} if it belongs to another project",
                 earlier.0
             ));

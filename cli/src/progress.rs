@@ -199,7 +199,7 @@ pub async fn print_log_tail(app: &App, service: &Service, count: u32) {
     let name = name(service);
     let log = tokio::time::timeout(STEP_LOG_WITHIN, app.api.log_tail(&service.id, count)).await;
     let Ok(Ok(lines)) = log else {
-        return app.terminal.print_stderr(&format!("warning: failed to read the log: try skein logs {name}"));
+        return app.warn(&format!("failed to read the log: try skein logs {name}"));
     };
     for line in lines {
         app.terminal.print_stderr(&format!("{name} | {}", printable(&line)));

@@ -12,6 +12,7 @@ use std::{
 };
 
 use rustix::io::Errno;
+use skein_common::Timestamp;
 use skein_output::{self as output, OutputFormat, TableRow, text};
 use tokio::{io::Interest, net::unix::pipe};
 
@@ -61,19 +62,15 @@ impl Terminal {
         self.print(&format!("{text}\n"))
     }
 
-    /// Writes a list, truncated to the width of the terminal.
+    /// Writes a list, truncated to the width of the terminal. Ages are relative to `now`.
     ///
     /// # Errors
     /// When standard output is closed or full.
-    pub fn print_list<T: TableRow>(&self, items: &[T], format: OutputFormat) -> io::Result<()> {
-        self.print_list_at(items, format, text::now())
-    }
-
-    pub fn print_list_at<T: TableRow>(
+    pub fn print_list<T: TableRow>(
         &self,
         items: &[T],
         format: OutputFormat,
-        now: skein_common::Timestamp,
+        now: Timestamp,
     ) -> io::Result<()> {
         self.print(&output::render(items, format, now, self.width.filter(|_| self.out_is_terminal)))
     }

@@ -85,8 +85,8 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<()> {
             check_mount_point(stack, &path)?;
         }
         if let Some(reference) = kept_version(&path, &mounts).filter(|_| !is_in_place) {
-            app.terminal.print_stderr(&printable(&format!(
-                "warning: keeping the deployed version of {}, which is ignored and has no content in this checkout; to \
+            app.warn(&printable(&format!(
+                "keeping the deployed version of {}, which is ignored and has no content in this checkout; to \
                  replace it, put any file there",
                 path.key
             )));
@@ -204,8 +204,8 @@ fn writable(
         mount.owner = numeric_owner(&service.spec.container.user);
         if mount.owner.is_none() && !is_deployed {
             let (key, service, target) = (&path.key, &service.key, &own.target);
-            app.terminal.print_stderr(&printable(&format!(
-                    "warning: {key} keeps its macOS owner, so only root can write there; if {service} runs as another \
+            app.warn(&printable(&format!(
+                    "{key} keeps its macOS owner, so only root can write there; if {service} runs as another \
                      user, run: skein compose run -u 0 --entrypoint sh {service} -c 'chown -R USER {target} && touch \
                      {target}/.owner'"
                 )));

@@ -265,8 +265,8 @@ async fn follow_tag(app: &App, service: &ServiceSpec, dry_run: bool) -> Result<(
 }
 
 fn warn_of_unsent(app: &App, stack: &str, name: &str, why: &str) {
-    app.terminal.print_stderr(&printable(&format!(
-        "warning: not sending the local {name}, because {why}; to use it anyway, run: skein image push --stack {stack} {name}"
+    app.warn(&printable(&format!(
+        "not sending the local {name}, because {why}; to use it anyway, run: skein image push --stack {stack} {name}"
     )));
 }
 

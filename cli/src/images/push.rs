@@ -103,8 +103,8 @@ async fn push_local(app: &App, stack: &str, name: &str, local: Option<ImageProve
     let saved = Box::pin(docker::open(app, name, local, &platforms)).await?;
     let built_for = &saved.manifest.platform;
     if let Some(other) = platforms.first().filter(|_| !platforms.contains(built_for)) {
-        app.terminal.print_stderr(&format!(
-            "warning: {name} is built for {built_for:?}, which no node runs: build it with --platform {other}"
+        app.warn(&format!(
+            "{name} is built for {built_for:?}, which no node runs: build it with --platform {other}"
         ));
     }
     push_saved(app, stack, name, saved).await

@@ -16,8 +16,8 @@ pub(super) async fn check_builder(app: &App, image: &str, build: &ImageBuild) ->
         ));
     }
     if build.options.iter().any(|option| option == "--pull") {
-        app.terminal.print_stderr(&format!(
-            "warning: {image} has a service: context, so its other base images are not updated: use docker pull"
+        app.warn(&format!(
+            "{image} has a service: context, so its other base images are not updated: use docker pull"
         ));
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Starts and follows the operation that makes a sealed copy: a clone, a restore drill or a rehearsal.
 
-use skein_output::{OutputFormat, operation::unsuccessful, text::printable};
+use skein_output::{operation::unsuccessful, text::printable};
 use skein_proto::v1::{CloneStackRequest, Operation, OperationState};
 
 use super::moves;
@@ -26,7 +26,7 @@ pub async fn run(app: &App, request: CloneStackRequest, what: &str) -> Result<Op
     }
     let operation = moves::wait(app, operation, what).await?;
     let Some(failure) = failure_of(&operation, what, keeps) else { return Ok(Some(operation)) };
-    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
+    if app.is_json_or_yaml() {
         app.print_done(&operation, "")?;
     }
     Err(failure)

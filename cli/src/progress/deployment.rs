@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use skein_output::{OutputFormat, text::printable};
+use skein_output::text::printable;
 use skein_proto::v1::{DeployedChange, DeployedService, Deployment, DeploymentOutcome, ReadinessState};
 use tokio::time::{Instant, sleep_until};
 
@@ -36,7 +36,7 @@ pub fn service_change(service: &DeployedService, is_dry_run: bool) -> Option<Str
 /// # Errors
 /// When standard output cannot be written.
 pub fn print_file_changes(app: &App, deployment: &Deployment, is_dry_run: bool) -> Result<()> {
-    let is_text = matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && !app.terminal.quiet;
+    let is_text = app.is_table() && !app.terminal.quiet;
     for file in deployment.files.iter().filter(|_| is_text || is_dry_run) {
         let (kind, would) =
             (if file.is_secret { "secret" } else { "config" }, if is_dry_run { "would be " } else { "" });
@@ -141,10 +141,7 @@ async fn follow_rollback(app: &App, failed: &Deployment, deadline: Instant) -> R
 
 /// Prints what a rollback cannot undo.
 pub fn print_warnings(app: &App, rollback: &Deployment) {
-    rollback
-        .warnings
-        .iter()
-        .for_each(|warning| app.terminal.print_stderr(&format!("warning: {}", printable(warning))));
+    rollback.warnings.iter().for_each(|warning| app.warn(&printable(warning)));
 }
 
 fn of_stack(deployment: &Deployment, obstacle: UnmetGoalReason, message: String) -> UnmetGoal {

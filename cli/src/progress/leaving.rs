@@ -39,9 +39,7 @@ pub async fn require_other_entry_node(app: &App, node: &str) -> Result<()> {
 pub async fn wait(app: &App, node: &str, limit: Duration) -> Result<()> {
     let mut status = entry_point(app, node).await;
     if status.take_if(|status| is_last(status, node)).is_some() {
-        app.terminal.print_stderr(&format!(
-            "warning: visitors still go to {node}, because no other entry node is ready"
-        ));
+        app.warn(&format!("visitors still go to {node}, because no other entry node is ready"));
     }
     let ttl = status.and_then(|status| Duration::try_from(status.config?.ttl?).ok());
     let poller = Poller::start(POLL_EVERY, limit.saturating_add(ttl.unwrap_or_default()));

@@ -129,8 +129,8 @@ pub(super) async fn select_snapshots(app: &App, stack: &mut Stack, deployed: &[M
             && !is_missing(&path.local)
             && digest(&path.project, &path.local).is_ok_and(|own| own != home.tracked)
         {
-            app.terminal.print_stderr(&printable(&format!(
-                "warning: containers do not get this checkout's {home}: edit it in {}",
+            app.warn(&printable(&format!(
+                "containers do not get this checkout's {home}: edit it in {}",
                 home.project
             )));
         }

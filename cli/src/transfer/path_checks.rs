@@ -103,7 +103,7 @@ fn report(app: &App, warnings: &[String], problems: &[String], accepts_change: b
         ));
     }
     for warning in warnings.iter().chain(problems) {
-        app.terminal.print_stderr(&printable(&format!("warning: {warning}")));
+        app.warn(&printable(warning));
     }
     Ok(())
 }

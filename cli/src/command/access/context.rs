@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap_complete::ArgValueCompleter;
-use skein_output::OutputFormat;
+use skein_output::{OutputFormat, text};
 
 use crate::{
     completion,
@@ -53,7 +53,7 @@ pub struct UseArgs {
 pub fn run(terminal: &Terminal, format: OutputFormat, path: &Path, command: ContextCommand) -> Result<()> {
     let mut stored = contexts::load(path)?;
     let said = match command {
-        ContextCommand::Ls => return Ok(terminal.print_list(&stored.rows(), format)?),
+        ContextCommand::Ls => return Ok(terminal.print_list(&stored.rows(), format, text::now())?),
         ContextCommand::Use(args) => {
             stored.make_current(&args.name)?;
             format!("{} is the current context", args.name)

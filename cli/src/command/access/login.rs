@@ -4,7 +4,7 @@
 
 use std::{path::Path, time::Duration};
 
-use skein_output::{OutputFormat, access::rights};
+use skein_output::access::rights;
 use skein_proto::v1::LoginResponse;
 use skein_security::{TokenPurpose, TokenText};
 
@@ -206,14 +206,10 @@ pub fn log_out(terminal: &Terminal, path: &Path, context: Option<&str>) -> Resul
 /// Any error that the masters return.
 pub async fn who_am_i(app: &App) -> Result<()> {
     let caller = app.api.caller().await?;
-    match (app.format, &caller.user) {
-        (OutputFormat::Table | OutputFormat::Wide, Some(user)) => {
-            Ok(app.terminal.print_line(&format!("{}: {}", user.name, rights(user)))?)
-        }
-        (OutputFormat::Table | OutputFormat::Wide, None) => {
-            Ok(app.terminal.print_line("you have full access")?)
-        }
-        _ => app.print_one(&caller),
+    match &caller.user {
+        _ if !app.is_table() => app.print_one(&caller),
+        Some(user) => Ok(app.terminal.print_line(&format!("{}: {}", user.name, rights(user)))?),
+        None => Ok(app.terminal.print_line("you have full access")?),
     }
 }
 

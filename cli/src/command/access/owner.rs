@@ -1,7 +1,7 @@
 //! `skein owner`: shows and changes which stack a name belongs to.
 
 use clap_complete::ArgValueCompleter;
-use skein_output::{OutputFormat, owner::ownership};
+use skein_output::owner::ownership;
 use skein_proto::v1::{NameKind, Owner};
 
 use crate::{app::App, command::each, completion, failure::Result};
@@ -119,7 +119,7 @@ pub async fn run(app: &App, command: OwnerCommand) -> Result<()> {
         .map(drop),
         OwnerCommand::Check => {
             let mut exemptions = app.api.exemptions().await?;
-            if exemptions.is_empty() && matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
+            if exemptions.is_empty() && app.is_table() {
                 return app.report("deployers can recreate everything in their stacks\n");
             }
             exemptions.sort_by(|a, b| (&a.object, &a.denial).cmp(&(&b.object, &b.denial)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use skein_common::Timestamp;
-use skein_output::{OutputFormat, text};
+use skein_output::text;
 use skein_proto::{
     convert::duration_to_wire,
     v1::{CreateTokenRequest, CreateTokenResponse, TokenKind},
@@ -82,7 +82,7 @@ async fn create(app: &App, args: CreateArgs) -> Result<()> {
         ..Default::default()
     };
     let created = app.api.create_token(request).await?;
-    if !matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
+    if !app.is_table() {
         return app.print_one(&created);
     }
     let own_pin = || app.api.masters.access().pin().map(|pin| pin.to_string()).unwrap_or_default();
@@ -105,7 +105,7 @@ pub fn print_new(
     about: &str,
     command: impl FnOnce(&str) -> String,
 ) -> Result<()> {
-    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
+    if app.is_json_or_yaml() {
         return app.print_one(created);
     }
     let end = created.info.as_ref().and_then(|info| text::instant(info.expires_at.as_ref()));

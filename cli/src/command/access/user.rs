@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
-use skein_output::{OutputFormat, access::rights};
+use skein_output::access::rights;
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, CreateTokenRequest, TokenKind, User},
@@ -169,7 +169,7 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
         let stacks = if user.restricted { "only these stacks" } else { "all stacks" };
         app.terminal.note(&format!("{} can now read {stacks}", user.name));
     }
-    if previous.is_some() || !matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
+    if previous.is_some() || !app.is_table() {
         return app.print_done(&user, &format!("{} updated: {}", user.name, rights(&user)));
     }
     app.terminal.note(&format!("{} added: {}", user.name, rights(&user)));

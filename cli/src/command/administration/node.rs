@@ -327,8 +327,8 @@ async fn report_loss(app: &App, mut node: Node) -> String {
     if data.is_empty() {
         return String::new();
     }
-    app.terminal.print_stderr(&format!(
-        "warning: {name} has the only copy of {}\nIts replicas wait; to start one without that data, run \
+    app.warn(&format!(
+        "{name} has the only copy of {}\nIts replicas wait; to start one without that data, run \
          skein volume restore REPLICA --cancel",
         data.join(", ")
     ));
@@ -363,10 +363,7 @@ async fn warn_of_data_left_behind(app: &App, node: &str, is_released: bool) {
         let has = |kind| own().any(|data| data.kind() == kind);
         if !has(DataKind::Volume) && (is_released || leaves_data(app, replica).await) {
             for data in own() {
-                app.terminal.print_stderr(&format!(
-                    "warning: {} leaves its data behind on {node}",
-                    describe_data(data)
-                ));
+                app.warn(&format!("{} leaves its data behind on {node}", describe_data(data)));
             }
             continue;
         }
@@ -374,8 +371,8 @@ async fn warn_of_data_left_behind(app: &App, node: &str, is_released: bool) {
             true => "copy its host paths, and add --move-data --accept-storage-change",
             false => "add --move-data",
         };
-        app.terminal.print_stderr(&format!(
-            "warning: {replica} stays down until you activate {node}, which has its data; to move it, {remedy}"
+        app.warn(&format!(
+            "{replica} stays down until you activate {node}, which has its data; to move it, {remedy}"
         ));
     }
 }

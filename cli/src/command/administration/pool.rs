@@ -11,7 +11,7 @@ use std::{
 use clap_complete::ArgValueCompleter;
 use skein_common::pool::{HourlyCost, PoolSpec};
 use skein_compose::{self as compose, DEFAULT_HOLD};
-use skein_output::{OutputFormat, text};
+use skein_output::text;
 use skein_proto::v1;
 
 use crate::{
@@ -175,7 +175,7 @@ async fn list(app: &App) -> Result<()> {
     let total: Option<HourlyCost> =
         pools.iter().map(|pool| pool.hourly_cost.parse::<HourlyCost>().ok()).sum();
     if let Some(total) = total.filter(|total| total.0 > 0 || !max_hourly_cost.is_empty())
-        && matches!(app.format, OutputFormat::Table | OutputFormat::Wide)
+        && app.is_table()
     {
         let limit = if max_hourly_cost.is_empty() { "not set" } else { &max_hourly_cost };
         app.terminal.note(&format!("all pools cost {total} per hour; pools.max_hourly_cost is {limit}"));
@@ -212,7 +212,7 @@ async fn simulate(app: &App, file: Option<PathBuf>, scale: Vec<(String, u32)>) -
     let (pools, replicas) = (pools.iter().map(v1::PoolSpec::from).collect(), scale.into_iter().collect());
     let answer = app.api.simulate_pools(v1::SimulatePoolsRequest { pools, replicas }).await?;
     app.print_list(&answer.pools)?;
-    if matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && answer.unplaced > 0 {
+    if app.is_table() && answer.unplaced > 0 {
         app.terminal.note(&format!("{} instances would still not fit on any node", answer.unplaced));
     }
     Ok(())

@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
-use serde_json::Value;
-use skein_output::{OutputFormat, TableRow, json};
 use skein_proto::v1::{RebalanceGoal, RebalanceResponse};
 
 use crate::{
@@ -81,8 +79,8 @@ pub async fn run(app: &App, args: RebalanceArgs) -> Result<()> {
 }
 
 fn show(app: &App, answer: &RebalanceResponse) -> Result<()> {
-    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
-        return app.print_one(&RebalanceOutput(answer.clone()));
+    if app.is_json_or_yaml() {
+        return app.print_message("RebalanceResponse", answer);
     }
     if answer.moves.is_empty() {
         app.terminal.note("nothing to move: no move would improve the balance enough");
@@ -109,17 +107,5 @@ async fn wait(app: &App, longest: Duration) -> Result<()> {
             let unmet = UnmetGoal::timed_out("rebalance", message, "skein events");
             return Err(progress::not_converged(app, vec![unmet]));
         }
-    }
-}
-
-struct RebalanceOutput(RebalanceResponse);
-
-impl TableRow for RebalanceOutput {
-    fn name(&self) -> String {
-        String::new()
-    }
-
-    fn json(&self) -> Value {
-        json::of_message("RebalanceResponse", &self.0)
     }
 }

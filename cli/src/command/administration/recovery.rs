@@ -5,7 +5,7 @@
 mod rebuild;
 
 use skein_common::event::EventReason;
-use skein_output::{OutputFormat, text};
+use skein_output::text;
 use skein_proto::v1::{FinishRecoveryRequest, Image, RecoveryAction, RecoveryFinding, Severity};
 
 use crate::{app::App, failure::Result};
@@ -65,8 +65,8 @@ pub async fn run(app: &App, command: RecoverySubcommand) -> Result<()> {
 
 fn warn_of_suspended_tokens(app: &App, count: u32) {
     if count > 0 {
-        app.terminal.print_stderr(&format!(
-            "warning: the restore has suspended {}: as root on a master, review skein user ls and skein token ls, then \
+        app.warn(&format!(
+            "the restore has suspended {}: as root on a master, review skein user ls and skein token ls, then \
              run skein recovery confirm",
             text::count(count as usize, "token")
         ));
@@ -96,8 +96,8 @@ async fn list(app: &App) -> Result<()> {
         return Ok(());
     };
     for Image { name, services, stack, .. } in missing_images(app).await {
-        app.terminal.print_stderr(&format!(
-            "warning: no node has the pushed image {name} of {}: deploy stack {stack} again with --build",
+        app.warn(&format!(
+            "no node has the pushed image {name} of {}: deploy stack {stack} again with --build",
             services.join(", ")
         ));
     }
@@ -127,10 +127,10 @@ async fn finish(app: &App, discard: bool, reopen: bool) -> Result<()> {
         let events = app.api.events("cluster", 20).await.unwrap_or_default();
         let finished = events.iter().rfind(|one| one.reason == EventReason::RecoveryFinished.as_str());
         if let Some(event) = finished.filter(|one| one.severity() == Severity::Warning) {
-            app.terminal.print_stderr(&format!("warning: {}", event.message));
+            app.warn(&format!("{}", event.message));
         }
     }
-    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml | OutputFormat::Name) {
+    if !app.is_table() {
         return app.print_list(&findings);
     }
     if !was_open {

@@ -106,7 +106,7 @@ impl RunOptions {
 pub async fn start(app: &App, request: v1::RunOneOffRequest) -> Result<Service> {
     let response = Box::pin(app.api.run_one_off(request)).await?;
     for warning in &response.warnings {
-        app.terminal.print_stderr(&format!("warning: {}", printable(warning)));
+        app.warn(&printable(warning));
     }
     response.run.ok_or_else(|| failed!("the master's response has no run"))
 }
@@ -122,7 +122,7 @@ pub async fn wait_until_started(app: &App, job: &Service, args: &RunOptions) -> 
         Ok(Err(failure)) if failure.is_not_found() && args.rm => Ok(None),
         Ok(Err(failure)) => Err(failure),
         Err(_) => {
-            app.terminal.print_stderr(&format!("warning: {} has not started yet", name(job)));
+            app.warn(&format!("{} has not started yet", name(job)));
             Ok(None)
         }
     }
@@ -144,7 +144,7 @@ pub async fn follow(app: &App, job: &Service, args: &RunOptions, stays: bool) ->
         && let Err(failure) = app.api.delete_service(&job.id).await
         && !failure.is_not_found()
     {
-        app.terminal.print_stderr(&format!("warning: failed to remove {name}: {failure}"));
+        app.warn(&format!("failed to remove {name}: {failure}"));
     }
     result
 }

@@ -211,7 +211,7 @@ async fn rules(app: &App, wanted: &[String]) -> Result<()> {
     }
     let rules: Vec<v1::RuleStatus> = rules.into_iter().filter(is_wanted).collect();
     app.print_list(&rules)?;
-    let for_people = matches!(app.format, OutputFormat::Table | OutputFormat::Wide);
+    let for_people = app.is_table();
     if for_people && wanted.is_empty() && !receivers.is_empty() {
         app.terminal.print("\n")?;
         app.print_list(&receivers)?;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use skein_output::{
-    OutputFormat, TableRow,
+    TableRow,
     chart::{self, Bar},
-    columns, document, json, name_and_json, pretty, text, yaml,
+    columns, json, name_and_json, text,
 };
 use skein_proto::v1::{AutoscaleDecision, AutoscaleMode, AutoscaleStatus};
 
@@ -80,14 +80,9 @@ pub async fn run(app: &App, command: AutoscaleCommand) -> Result<()> {
         AutoscaleCommand::Explain { service, last_change } => {
             let answer = app.api.explain_autoscale(&service, last_change).await?;
             let value = json::of_message("ExplainAutoscaleResponse", &answer);
-            let text = document(app.format, &value, || answer.sentences.join("\n") + "\n");
-            Ok(app.terminal.print(&text)?)
+            app.print_document(&value, || answer.sentences.join("\n") + "\n")
         }
     }
-}
-
-const fn is_table(format: OutputFormat) -> bool {
-    matches!(format, OutputFormat::Table | OutputFormat::Wide)
 }
 
 async fn status(app: &App, args: &StatusArgs) -> Result<()> {
@@ -95,7 +90,7 @@ async fn status(app: &App, args: &StatusArgs) -> Result<()> {
         let services = app.api.autoscale_status(&args.service).await?;
         Ok(services.into_iter().map(AutoscaledService).collect::<Vec<_>>())
     };
-    if args.repeat.watch || args.service.is_empty() || !is_table(app.format) {
+    if args.repeat.watch || args.service.is_empty() || !app.is_table() {
         return live::list(app, args.repeat.watch, RefreshTrigger::Every(args.repeat.interval), fetch).await;
     }
     let services = fetch().await?;
@@ -117,10 +112,8 @@ fn caption(bars: &[Bar], bar: Duration) -> String {
 
 async fn history(app: &App, service: &str) -> Result<()> {
     let answer = app.api.autoscale_decisions(service).await?;
-    if !is_table(app.format) {
-        let value = json::of_message("ListDecisionsResponse", &answer);
-        let text = if app.format == OutputFormat::Yaml { yaml::render(&value) } else { pretty(&value) };
-        return Ok(app.terminal.print(&text)?);
+    if !app.is_table() {
+        return app.print_message("ListDecisionsResponse", &answer);
     }
     app.print_list(&answer.decisions.into_iter().map(DecisionRow).collect::<Vec<_>>())?;
     // There are twelve samples per hour, and one column of the chart covers four of them.

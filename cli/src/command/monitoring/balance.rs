@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
-use skein_output::{OutputFormat, TableRow, columns, json, pretty, text, yaml};
+use skein_output::{TableRow, columns, json, text};
 use skein_proto::{
     convert::duration_to_wire,
     v1::{BalanceAlgorithm, EndpointBalance, LoadCounts, PortBalance, Protocol},
@@ -52,11 +52,10 @@ pub struct BalanceArgs {
 /// When the command fails.
 pub async fn run(app: &App, args: BalanceArgs) -> Result<()> {
     let fetch = || app.api.balance(&args.service, duration_to_wire(args.window), args.by_node);
-    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) && !args.repeat.watch {
+    if app.is_json_or_yaml() && !args.repeat.watch {
         let ports = fetch().await?;
         let value = Value::Array(ports.iter().map(|port| json::of_message("PortBalance", port)).collect());
-        let text = if app.format == OutputFormat::Json { pretty(&value) } else { yaml::render(&value) };
-        return Ok(app.terminal.print(&text)?);
+        return app.print_document(&value, String::new);
     }
     let rows = || async { Ok(fetch().await?.iter().flat_map(rows).collect::<Vec<_>>()) };
     live::list(app, args.repeat.watch, RefreshTrigger::Every(args.repeat.interval), rows).await

@@ -6,7 +6,7 @@ mod connection;
 use std::fmt::Write as _;
 
 use clap_complete::ArgValueCompleter;
-use skein_output::{document, json, table, text};
+use skein_output::{json, table, text};
 use skein_proto::v1::{ExplainResponse, Strategy};
 
 use crate::{app::App, completion, failure::Result};
@@ -47,8 +47,7 @@ pub async fn run(app: &App, command: ExplainCommand) -> Result<()> {
     };
     let explained = app.api.explain(&args.instance, args.nodes).await?;
     let value = json::of_message("ExplainResponse", &explained);
-    let text = document(app.format, &value, || format_explanation(&explained));
-    Ok(app.terminal.print(&text)?)
+    app.print_document(&value, || format_explanation(&explained))
 }
 
 fn format_explanation(explained: &ExplainResponse) -> String {

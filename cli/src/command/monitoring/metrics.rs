@@ -3,9 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use skein_output::{
-    OutputFormat,
     chart::{self, Bar},
-    json, pretty, text, yaml,
+    text,
 };
 use skein_proto::{
     convert::duration_to_wire,
@@ -121,13 +120,10 @@ fn request(args: &QueryArgs) -> Result<QueryMetricsRequest> {
 async fn query(app: &App, args: &QueryArgs) -> Result<()> {
     let answer = app.api.query_metrics(request(args)?).await?;
     for warning in &answer.warnings {
-        app.terminal.print_stderr(&format!("warning: {}", text::printable(warning)));
+        app.warn(&text::printable(warning));
     }
-    let value = || json::of_message("QueryMetricsResponse", &answer);
-    match app.format {
-        OutputFormat::Json => return Ok(app.terminal.print(&pretty(&value()))?),
-        OutputFormat::Yaml => return Ok(app.terminal.print(&yaml::render(&value()))?),
-        OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name => {}
+    if app.is_json_or_yaml() {
+        return app.print_message("QueryMetricsResponse", &answer);
     }
     if answer.curves.is_empty() {
         app.terminal.note(if answer.start.is_none() {
@@ -146,10 +142,8 @@ async fn query(app: &App, args: &QueryArgs) -> Result<()> {
             answer.left_out
         ));
     }
-    match (answer.curves.as_slice(), app.format) {
-        ([only], OutputFormat::Table | OutputFormat::Wide) => {
-            Ok(app.terminal.print(&drawn(only, &answer))?)
-        }
+    match answer.curves.as_slice() {
+        [only] if app.is_table() => Ok(app.terminal.print(&drawn(only, &answer))?),
         _ => Ok(()),
     }
 }

@@ -122,7 +122,7 @@ async fn all(app: &App) -> Result<()> {
         });
         return Ok(app.terminal.print(&skein_output::pretty(&value))?);
     }
-    let gap = if is_table(app) { "\n" } else { "" };
+    let gap = if app.is_table() { "\n" } else { "" };
     app.print_list(&nodes)?;
     app.terminal.print(gap)?;
     app.print_list(&services)?;
@@ -130,14 +130,10 @@ async fn all(app: &App) -> Result<()> {
     app.print_list(&instances)
 }
 
-const fn is_table(app: &App) -> bool {
-    matches!(app.format, OutputFormat::Table | OutputFormat::Wide)
-}
-
 /// Returns charts of the last few minutes, keyed by a label value. Only tables contain charts. If the query fails, the
 /// table is shown without them.
 async fn curves(app: &App, expression: &str, label: &str) -> HashMap<String, Vec<f64>> {
-    if !is_table(app) {
+    if !app.is_table() {
         return HashMap::new();
     }
     let (expression, range) = (expression.to_owned(), Some(duration_to_wire(CURVE_RANGE)));

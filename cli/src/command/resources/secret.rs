@@ -75,8 +75,8 @@ async fn set(app: &App, name: &str, file: &Path, label: &[String]) -> Result<()>
     let labels = parse_labels(label);
     let (secret, changed) = app.api.set_secret(name, labels, content, false).await?;
     if secret.rollout_pending {
-        app.terminal.print_stderr(&format!(
-            "warning: {} is not in use yet, because the certificate and its key do not match: set the other one, or \
+        app.warn(&format!(
+            "{} is not in use yet, because the certificate and its key do not match: set the other one, or \
              correct this one",
             secret.name
         ));

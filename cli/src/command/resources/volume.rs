@@ -13,7 +13,7 @@ use std::{cmp::Reverse, time::Duration};
 
 use clap_complete::ArgValueCompleter;
 use skein_compose::diagnostic::suggest;
-use skein_output::{OutputFormat, text, volume::short_id};
+use skein_output::{text, volume::short_id};
 use skein_proto::v1::{
     CopyVolumeRequest, ListVolumeBackupsRequest, PromoteVolumeRequest, RemoveVolumeRequest, Volume,
     VolumeCopied, copy_volume_response::News as CopyNews, create_volume_backup_response::News as BackupNews,
@@ -237,7 +237,7 @@ async fn list(app: &App, node: Option<&str>) -> Result<()> {
     listed.volumes.retain(|volume| node.is_none_or(|node| volume.node == node));
     listed.host_paths.retain(|path| node.is_none_or(|node| path.node == node));
     // Scripts pass the names to other commands, which do not accept host paths.
-    let is_table = matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && !app.terminal.quiet;
+    let is_table = app.is_table() && !app.terminal.quiet;
     let (mut rows, mut warnings) =
         (listed.volumes.clone(), skein_master_diagnosis::volumes::split_warnings(&listed.volumes));
     if is_table {
@@ -357,7 +357,7 @@ pub async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<()> {
 
 async fn list_backups(app: &App, args: &BackupsArgs) -> Result<()> {
     // Scripts expect only backups.
-    let is_table = matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && !app.terminal.quiet;
+    let is_table = app.is_table() && !app.terminal.quiet;
     let (target, all_clusters, with_copies) = (args.target.clone(), args.all_clusters, is_table || args.all);
     let mut listed =
         app.api.restore_points(ListVolumeBackupsRequest { target, all_clusters, with_copies }).await?;
@@ -397,7 +397,7 @@ pub async fn warn_of_unrestored(app: &App, services: &[&str]) {
 }
 
 fn warn(app: &App, warnings: &[String]) {
-    warnings.iter().for_each(|text| app.terminal.print_stderr(&format!("warning: {text}")));
+    warnings.iter().for_each(|text| app.warn(text));
 }
 
 async fn verify(app: &App) -> Result<()> {

@@ -8,7 +8,6 @@ use std::{path::Path, time::Duration};
 
 use skein_master_diagnosis as diagnosis;
 use skein_output::{
-    OutputFormat,
     check::{
         CheckResult,
         CheckStatus::{self, Failed, Skipped, Warning},
@@ -45,7 +44,7 @@ pub struct DoctorArgs {}
 /// # Errors
 /// When a check fails.
 pub async fn run(app: &App) -> Result<()> {
-    let is_text = matches!(app.format, OutputFormat::Table | OutputFormat::Wide);
+    let is_text = app.is_table();
     let print = |results: &[CheckResult]| {
         let is_shown = |result: &&CheckResult| {
             is_text && (!app.terminal.quiet || matches!(result.status, Warning | Failed))

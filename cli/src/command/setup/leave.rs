@@ -291,7 +291,7 @@ async fn leave_as_master(
 fn tolerate<T>(app: &App, force: bool, result: Result<T>) -> Result<bool> {
     match result {
         Err(failure) if force => {
-            app.terminal.print_stderr(&format!("warning: {failure}"));
+            app.warn(&failure.to_string());
             Ok(false)
         }
         result => result.map(|_| true),

@@ -112,23 +112,13 @@ async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan> {
 }
 
 fn show(app: &App, args: &PlanArgs, plan: &StackPlan) -> Result<()> {
-    let text = match app.format {
-        OutputFormat::Json | OutputFormat::Yaml => {
-            let steps: Vec<Value> = plan.steps.iter().map(|step| to_json(step, &plan.etag)).collect();
-            let whole = Value::Array(steps);
-            if app.format == OutputFormat::Json {
-                output::pretty(&whole)
-            } else {
-                output::yaml::render(&whole)
-            }
-        }
-        OutputFormat::Name => {
-            let changed = plan.steps.iter().filter(|step| step.action != PlanAction::Keep);
-            changed.map(|step| format!("{}\n", step.name)).collect()
-        }
-        OutputFormat::Table | OutputFormat::Wide => lines(plan, args),
-    };
-    Ok(app.terminal.print(&text)?)
+    if app.format == OutputFormat::Name {
+        let changed = plan.steps.iter().filter(|step| step.action != PlanAction::Keep);
+        return Ok(app.terminal.print(&String::from_iter(changed.map(|step| format!("{}\n", step.name))))?);
+    }
+    app.print_document(&plan.steps.iter().map(|step| to_json(step, &plan.etag)).collect(), || {
+        lines(plan, args)
+    })
 }
 
 fn to_json(step: &ServicePlan, etag: &str) -> Value {

@@ -226,7 +226,7 @@ async fn ps(app: &App, services: &[String], all: bool, watch: bool) -> Result<()
                 }
             }
         }
-        if !all && matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
+        if !all && app.is_table() {
             found.retain(|shown| instance::is_wanted(shown) || instance::phase(shown) != Phase::Stopped);
         }
         sort(&mut found);

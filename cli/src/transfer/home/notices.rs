@@ -58,8 +58,8 @@ pub async fn warn_of_snapshots(app: &App, stack: &Stack, services: &[Service]) -
         let away = placed.filter(|one| !path.project.is_on(&one.node_id, &one.node_name));
         let names = Vec::from_iter(away.map(|one| one.name.as_str())).join(", ");
         if !names.is_empty() {
-            app.terminal.print_stderr(&printable(&format!(
-                "warning: edits since the last up, as in {path}, do not reach {names} on other nodes: run skein compose up -d in {}",
+            app.warn(&printable(&format!(
+                "edits since the last up, as in {path}, do not reach {names} on other nodes: run skein compose up -d in {}",
                 path.project
             )));
         }
@@ -101,7 +101,7 @@ impl SettledHome {
             }
         }
         for warning in self.uses.iter().filter_map(|(path, how)| self.unused_path(stack, path, *how)) {
-            app.terminal.print_stderr(&printable(&format!("warning: {warning}")));
+            app.warn(&printable(&warning));
         }
         let is_news = |spec: &&ServiceSpec| {
             let before = self.deployed.iter().find(|one| one.name == spec.name);

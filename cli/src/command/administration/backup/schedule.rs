@@ -116,8 +116,7 @@ async fn take_first_backups(app: &App) -> Result<()> {
         app.terminal.print_stderr(&warning.to_string());
     }
     for v1::UnreachedNode { node, reason } in unreached {
-        app.terminal
-            .print_stderr(&format!("warning: the data on {node} was not backed up: the node {reason}"));
+        app.warn(&format!("the data on {node} was not backed up: the node {reason}"));
     }
     Ok(())
 }

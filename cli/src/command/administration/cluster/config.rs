@@ -12,7 +12,7 @@ use prost_reflect::{
 use serde_json::Value;
 use skein_common::{cluster::VolumeBackupConfig, resources::amount::parse_bytes};
 use skein_compose::diagnostic::suggest;
-use skein_output::{OutputFormat, TableRow, columns, json, name_and_json, text};
+use skein_output::{TableRow, columns, json, text};
 use skein_proto::{
     convert::{duration_from_wire, duration_to_wire},
     v1::{ClusterConfig, GetClusterConfigResponse},
@@ -238,8 +238,7 @@ pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<()> {
     for key in keys(&stored.descriptor(), &[]).iter().filter(|key| args.unset.contains(&key.name)) {
         if let (None, Some(value)) = (key.read(&sent), key.read(&stored)) {
             let name = &key.name;
-            app.terminal
-                .print_stderr(&format!("warning: {name} stays {value}: change it with --set {name}=VALUE"));
+            app.warn(&format!("{name} stays {value}: change it with --set {name}=VALUE"));
         }
     }
     let now = GetClusterConfigResponse {
@@ -276,8 +275,8 @@ fn key<'a>(keys: &'a [SettingKey], name: &str) -> Result<&'a SettingKey> {
 }
 
 fn show(app: &App, known: &GetClusterConfigResponse) -> Result<()> {
-    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
-        return app.print_one(&ClusterConfigOutput(known.clone()));
+    if app.is_json_or_yaml() {
+        return app.print_message("GetClusterConfigResponse", known);
     }
     let (set, effective) = (reflect(known.config.as_ref())?, reflect(known.effective.as_ref())?);
     let settings = keys(&set.descriptor(), &[]).into_iter().map(|key| SettingRow {
@@ -286,12 +285,6 @@ fn show(app: &App, known: &GetClusterConfigResponse) -> Result<()> {
         name: key.name,
     });
     app.print_list(&settings.collect::<Vec<_>>())
-}
-
-struct ClusterConfigOutput(GetClusterConfigResponse);
-
-impl TableRow for ClusterConfigOutput {
-    name_and_json!(|row| row.0.etag.clone(), "GetClusterConfigResponse", &row.0);
 }
 
 struct SettingRow {

@@ -6,12 +6,12 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use skein_common::{Timestamp, cluster::entry_point::PUBLIC_ADDRESS_LABEL};
 use skein_output::{
-    Column, OutputFormat, TableRow, column, name_and_json,
+    Column, TableRow, column, name_and_json,
     text::{self, printable},
 };
 use skein_proto::{
     convert::duration_to_wire,
-    v1::{EntryNode, EntryPointConfig, GetEntryPointResponse, TestEntryPointRequest},
+    v1::{EntryNode, EntryPointConfig, TestEntryPointRequest},
 };
 use tokio::{net::lookup_host, time::timeout};
 
@@ -166,8 +166,8 @@ async fn warn_about_ipv6(app: &App, names: &[String], entries: &[EntryNode]) {
         // The addresses of a proxy in front of the nodes are not a concern.
         let is_direct = found.iter().any(|address| known.contains(&&address.to_string()));
         if let Some(other) = found.iter().find(|address| is_direct && address.is_ipv6()) {
-            app.terminal.print_stderr(&format!(
-                "warning: {name} also resolves to {other}, which does not follow the nodes; remove that record, or add \
+            app.warn(&format!(
+                "{name} also resolves to {other}, which does not follow the nodes; remove that record, or add \
                  each node's IPv6 address to its label {PUBLIC_ADDRESS_LABEL}"
             ));
         }
@@ -211,8 +211,8 @@ fn require_all(failed: &[String]) -> Result<()> {
 
 async fn status(app: &App) -> Result<()> {
     let status = app.api.entry_point().await?;
-    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
-        return app.print_one(&EntryPointOutput(status));
+    if app.is_json_or_yaml() {
+        return app.print_message("GetEntryPointResponse", &status);
     }
     let config = status.config.unwrap_or_default();
     if config.provider.is_empty() {
@@ -225,19 +225,9 @@ async fn status(app: &App) -> Result<()> {
         app.terminal.note(&format!("{names}, through {}, with a TTL of {ttl}", config.provider));
     }
     if !status.problem.is_empty() {
-        app.terminal.print_stderr(&printable(&format!("warning: the provider fails: {}", status.problem)));
+        app.warn(&printable(&format!("the provider fails: {}", status.problem)));
     }
     app.print_list(&Vec::from_iter(status.nodes.into_iter().map(EntryNodeRow)))
-}
-
-struct EntryPointOutput(GetEntryPointResponse);
-
-impl TableRow for EntryPointOutput {
-    name_and_json!(
-        |row| row.0.config.as_ref().map(|config| config.names.join(",")).unwrap_or_default(),
-        "GetEntryPointResponse",
-        &row.0
-    );
 }
 
 struct EntryNodeRow(EntryNode);

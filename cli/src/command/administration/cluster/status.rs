@@ -17,8 +17,8 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn run(app: &App) -> Result<()> {
     let mut status = app.api.cluster_status().await?;
-    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
-        return app.print_one(&ClusterStatusOutput(status));
+    if app.is_json_or_yaml() {
+        return app.print_message("GetStatusResponse", &status);
     }
     let mut members = query_members(app, &status).await;
     // A follower whose disk hangs keeps responding and applying. A healthy one stores an entry within moments.
@@ -194,12 +194,6 @@ async fn fetch_member_status(app: &App, address: &str) -> Result<GetStatusRespon
         Ok(Err(status)) => Err(status.message().to_owned().into()),
         Err(_) => Err(format!("no response within {}", text::exact_duration(MEMBER_TIMEOUT)).into()),
     }
-}
-
-struct ClusterStatusOutput(GetStatusResponse);
-
-impl TableRow for ClusterStatusOutput {
-    name_and_json!(|row| row.0.cluster_id.clone(), "GetStatusResponse", &row.0);
 }
 
 struct MemberView {

@@ -36,7 +36,7 @@ pub async fn run(app: &App, args: &RebuildArgs) -> Result<()> {
     }
     let listed = app.api.volume_backups("", false).await?;
     for (location, cause) in &listed.unreadable_locations {
-        app.terminal.print_stderr(&printable(&format!("warning: cannot read {location}: {cause}")));
+        app.warn(&printable(&format!("cannot read {location}: {cause}")));
     }
     if listed.backups.is_empty() && !listed.unreadable_locations.is_empty() {
         return Err(failed!("no backup was found\nnext: fix the cause, and repeat this command"));

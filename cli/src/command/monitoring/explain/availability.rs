@@ -7,7 +7,7 @@ use skein_common::service::{ServiceSpec, UpdateOrder};
 use skein_compose::Stack;
 use skein_master_diagnosis::drills;
 use skein_output::{
-    document, json,
+    json,
     text::{self, printable},
 };
 use skein_proto::v1::{
@@ -50,7 +50,7 @@ pub async fn run(app: &App, args: AvailabilityArgs) -> Result<()> {
         return Err(failed!("node {node} is already down\nnext: skein stack ps {}", args.stack));
     }
     let value = json::of_message("ExplainAvailabilityResponse", &explained);
-    Ok(app.terminal.print(&document(app.format, &value, || report(&explained)))?)
+    app.print_document(&value, || report(&explained))
 }
 
 fn report(explained: &ExplainAvailabilityResponse) -> String {

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use clap_complete::ArgValueCompleter;
-use skein_output::{document, json, text::printable};
+use skein_output::{json, text::printable};
 use skein_proto::v1::{
     ConnectionStep, ExplainConnectionRequest, ExplainConnectionResponse, Protocol, exec_start::ConnectTo,
 };
@@ -74,7 +74,7 @@ pub async fn run(app: &App, args: ConnectionArgs) -> Result<()> {
             printable(&step.message)
         )
     };
-    app.terminal.print(&document(app.format, &value, || explained.steps.iter().map(line).collect()))?;
+    app.print_document(&value, || explained.steps.iter().map(line).collect())?;
     let failed = explained.steps.iter().find(|step| step.failed);
     failed.map_or(Ok(()), |step| Err(failed!("the connection fails the {} check", step.check)))
 }

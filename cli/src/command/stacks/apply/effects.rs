@@ -22,7 +22,7 @@ pub fn report(app: &App, before: &Service, after: &Service) {
         app.terminal.note(&printable(&format!("{}: {summary}", after.name)));
     }
     for closed in closed_ports(&before, &after) {
-        app.terminal.print_stderr(&format!("warning: {}: {closed}", after.name));
+        app.warn(&format!("{}: {closed}", after.name));
     }
 }
 

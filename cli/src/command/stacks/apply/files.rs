@@ -57,8 +57,7 @@ pub async fn set_secrets<'a>(
         let response = app.api.set_secret(&spec.name, spec.labels.clone(), spec.content.to_vec(), true).await;
         let (secret, is_new) = match response {
             Err(failure) if !is_used && lacks_cluster_key(&failure) => {
-                app.terminal
-                    .print_stderr(&format!("warning: failed to create secret {}: {failure}", spec.name));
+                app.warn(&format!("failed to create secret {}: {failure}", spec.name));
                 continue;
             }
             response => response?,

@@ -66,9 +66,9 @@ pub async fn agree_to_terms(app: &App, stack: &Stack, has_flag: bool) -> Result<
     }
     acme.agree = Some(true);
     match app.api.set_cluster_config(config, &known.etag).await {
-        Err(failure) if failure.is_denied() => app
-            .terminal
-            .print_stderr("warning: only an operator can accept the certificate authority's terms"),
+        Err(failure) if failure.is_denied() => {
+            app.warn("only an operator can accept the certificate authority's terms")
+        }
         result => drop(result?),
     }
     Ok(())
@@ -98,9 +98,7 @@ async fn warn_of_invalid_certificates(app: &App, stack: &Stack) {
         let is_used = stack.services.iter().any(|service| certificate.services.contains(&service.spec.name));
         if is_used && certificate.state() == CertificateState::Invalid {
             let (name, reason) = (&certificate.source, &certificate.last_error);
-            app.terminal.print_stderr(&printable(&format!(
-                "warning: clients will reject certificate {name}: {reason}"
-            )));
+            app.warn(&printable(&format!("clients will reject certificate {name}: {reason}")));
         }
     }
 }
@@ -123,7 +121,7 @@ pub async fn report(app: &App, stack: &Stack, options: &DeploymentOptions) -> Re
                 certificate.host
             )),
             Some(Ok(message)) => app.terminal.note(&message),
-            Some(Err(message)) => app.terminal.print_stderr(&format!("warning: {message}")),
+            Some(Err(message)) => app.warn(&format!("{message}")),
         }
     }
     match certificates.iter().find(|one| is_required && is_missing(one)) {

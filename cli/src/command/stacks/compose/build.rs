@@ -111,7 +111,7 @@ async fn push_all(app: &App, names: &BTreeSet<String>, ignores_failures: bool, d
             if !ignores_failures {
                 return Err(Failure::Failed(problem));
             }
-            app.terminal.print_stderr(&format!("warning: {problem}"));
+            app.warn(&problem);
         }
     }
     Ok(())

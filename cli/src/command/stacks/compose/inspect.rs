@@ -119,7 +119,7 @@ pub async fn volumes(app: &App, project: &Project, args: &VolumesArgs) -> Result
     };
     let listed = app.api.volumes().await?;
     for one in &listed.unreached {
-        app.terminal.print_stderr(&format!("warning: skipping {}: the node {}", one.node, one.reason));
+        app.warn(&format!("skipping {}: the node {}", one.node, one.reason));
     }
     let own =
         listed.volumes.iter().filter(|one| one.home_path.is_empty() && one.replicas.iter().any(is_selected));

@@ -127,8 +127,8 @@ fn warn_of_missing_replicas(app: &App, stack: &Stack, deployed: &[Service], star
         if let Some(written) = stack.services.iter().find(|one| one.spec.name == spec.name)
             && written.spec.replicas() != Some(0)
         {
-            app.terminal.print_stderr(&format!(
-                "warning: {} was deployed without replicas: start it with skein compose up -d {}",
+            app.warn(&format!(
+                "{} was deployed without replicas: start it with skein compose up -d {}",
                 spec.name, written.key
             ));
         }
@@ -164,9 +164,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     let absent =
         stack.services.iter().filter(|one| services.iter().all(|known| name(known) != one.spec.name));
     for key in absent.map(|one| &one.key).filter(|_| services.is_empty() || !args.names.is_empty()) {
-        app.terminal.print_stderr(&format!(
-            "warning: {key} is not deployed: start it with skein compose up -d {key}"
-        ));
+        app.warn(&format!("{key} is not deployed: start it with skein compose up -d {key}"));
     }
     if services.is_empty() {
         return Ok(());
@@ -295,7 +293,7 @@ async fn remove_local_images(app: &App, built: Vec<String>, pushed: &[v1::Image]
     tags.retain(|tag| kept.iter().all(|one| one.reference != *tag));
     for image in [built, tags].concat() {
         if let Err(error) = docker::remove(app, &image).await {
-            app.terminal.print_stderr(&format!("warning: cannot remove the local {image}: {error}"));
+            app.warn(&format!("cannot remove the local {image}: {error}"));
         }
     }
 }

@@ -40,12 +40,12 @@ pub async fn wait(app: &App, stack: &Stack, started: &Deployment, options: &Depl
         // As for the masters, a service that has lost its node must not block the deployment of others.
         for one in own.extract_if(.., |one| is_stranded(started, one)) {
             let cause = one.status.as_ref().map(|status| printable(&status.message)).unwrap_or_default();
-            app.terminal.print_stderr(&format!("warning: not waiting for {}: {cause}", name(&one)));
+            app.warn(&format!("not waiting for {}: {cause}", name(&one)));
         }
         progress::wait(app, goals(app, &own, &options.wait), &options.wait).await?;
         let limited = WaitArgs { wait_timeout: ORPHAN_LIMIT.min(options.wait.wait_timeout), ..options.wait };
         if let Err(failure) = progress::wait(app, orphans, &limited).await {
-            app.terminal.print_stderr(&format!("warning: {failure}"));
+            app.warn(&failure.to_string());
         }
         apply::check_result(app, stack, options).await
     };
@@ -176,7 +176,7 @@ pub async fn wait_for_removals(app: &App, stack: &Stack, wait: &WaitArgs) -> Res
                 app.on_interrupt("no longer waiting; the removal continues in the background".to_owned());
             }
             if !poller.again().await {
-                app.terminal.print_stderr(&format!("warning: {} is still stopping", left.name));
+                app.warn(&format!("{} is still stopping", left.name));
                 return Ok(());
             }
         }

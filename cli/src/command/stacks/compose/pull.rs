@@ -110,7 +110,7 @@ pub async fn pull(app: &App, stack: &Stack, args: &PullArgs) -> Result<()> {
             Err(error)
                 if args.ignore_pull_failures || is_buildable(&image) || is_pushed(&response.reference) =>
             {
-                app.terminal.print_stderr(&format!("warning: {error}"));
+                app.warn(&error);
             }
             Err(error) => errors.push(error),
         }
@@ -163,7 +163,7 @@ pub async fn pull_over_pushed(app: &App, stack: &mut Stack, builds: bool, dry_ru
         if reference.contains('@') {
             digests.insert(image, reference);
         } else if !error.is_empty() && !RegistryRefusal::suggests_absence(&error) {
-            app.terminal.print_stderr(&printable(&format!("warning: cannot pull {image}: {error}")));
+            app.warn(&printable(&format!("cannot pull {image}: {error}")));
         }
     }
     pin(stack, builds, &digests);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_output::{OutputFormat, service::name, text::printable};
+use skein_output::{service::name, text::printable};
 use skein_proto::v1::RemoveStackRequest;
 use tokio::time::Instant;
 
@@ -49,7 +49,7 @@ async fn report_cleanup(app: &App, stack: &str, deadline: Instant) -> Result<()>
 
 /// A sentence must not end up in JSON or YAML.
 fn report(app: &App, line: &str) -> Result<()> {
-    if matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
+    if app.is_table() {
         return app.report(&format!("{}\n", printable(line)));
     }
     app.terminal.note(&printable(line));

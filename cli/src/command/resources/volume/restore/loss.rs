@@ -34,7 +34,7 @@ pub(super) async fn confirm_loss(
     let (node, until) =
         (skein_output::node::name(lost), text::instant(lost.liveness_at.as_ref()).unwrap_or_else(text::now));
     for NodeData { source, owner, .. } in unsaved(lost, saved) {
-        app.terminal.print_stderr(&text::printable(&format!("warning: {source} of {owner} has no backup")));
+        app.warn(&text::printable(&format!("{source} of {owner} has no backup")));
     }
     let spans = backup_dates.into_iter().map(|(name, from)| {
         let [start, end] = [from, until].map(text::rfc3339_seconds);

@@ -26,8 +26,8 @@ pub async fn find(app: &App, stack: &Stack) -> Vec<String> {
     let changed = response.deployment.into_iter().flat_map(|one| one.files).filter(|file| file.version > 0);
     let names: Vec<_> = changed.map(|file| file.name).collect();
     for name in &names {
-        app.terminal.print_stderr(&format!(
-            "warning: {name} differs from the deployed version, which the containers keep: apply it with skein compose up -d"
+        app.warn(&format!(
+            "{name} differs from the deployed version, which the containers keep: apply it with skein compose up -d"
         ));
     }
     names

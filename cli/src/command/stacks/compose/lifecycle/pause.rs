@@ -35,8 +35,7 @@ pub async fn set(app: &App, project: &Project, args: &PauseArgs, pauses: bool) -
             match ps::state(&one) {
                 "running" | "paused" | "unknown" => {}
                 "created" | "restarting" if pauses && !service.stopped => {
-                    app.terminal
-                        .print_stderr(&format!("warning: skipping {}, which may still start", one.name));
+                    app.warn(&format!("skipping {}, which may still start", one.name));
                     continue;
                 }
                 _ => continue,

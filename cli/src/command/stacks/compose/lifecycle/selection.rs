@@ -38,9 +38,7 @@ pub async fn select(
     });
     for orphan in &orphans {
         let key = project.key(name(orphan));
-        app.terminal.print_stderr(&format!(
-            "warning: skipping {key}, which is not in the files: name it to include it"
-        ));
+        app.warn(&format!("skipping {key}, which is not in the files: name it to include it"));
     }
     Ok(SelectedServices { deployed, orphans })
 }

@@ -15,7 +15,7 @@ pub async fn send(app: &App, service: &Service, signal: Signal) -> Result<bool> 
     let mut result = Ok(false);
     for one in ps::containers(app, service).await? {
         if !matches!(ps::state(&one), "running" | "paused" | "unknown") || one.lost {
-            app.terminal.print_stderr(&format!("warning: skipping {}, which is not running", one.name));
+            app.warn(&format!("skipping {}, which is not running", one.name));
             continue;
         }
         match ContainerStream::open(app, &one.id, ConnectTo::Signal(signal.to_string())).await {

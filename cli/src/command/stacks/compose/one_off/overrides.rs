@@ -115,7 +115,7 @@ fn path_mount(
     let physical = local.canonicalize().ok().filter(|path| path.starts_with(&project.folder));
     let local = physical.filter(|_| !local.starts_with(&project.folder)).unwrap_or(local);
     if source.starts_with('/') && !local.starts_with(&project.folder) {
-        app.terminal.print_stderr(&format!("warning: {source} is a path on the node that runs the command"));
+        app.warn(&format!("{source} is a path on the node that runs the command"));
         return Ok(format!("{source}:{rest}"));
     }
     let whole = project
@@ -127,8 +127,8 @@ fn path_mount(
     if is_in_place || is_volume || options.split(',').any(|option| option == "ro") {
         return Ok(format!("{relative}:{rest}"));
     }
-    app.terminal.print_stderr(&format!(
-        "warning: {target} is a read-only copy of {source}: to get a result, write it to standard output"
+    app.warn(&format!(
+        "{target} is a read-only copy of {source}: to get a result, write it to standard output"
     ));
     Ok(format!("{relative}:{target}:ro"))
 }

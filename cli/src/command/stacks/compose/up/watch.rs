@@ -95,13 +95,10 @@ impl ProjectWatcher {
                 let tree = WatchedTree::new(&rule, build.as_ref(), mounted)?;
                 if tree.skips(&rule.path) {
                     let path = rule.path.display();
-                    app.terminal.print_stderr(&format!(
-                        "warning: not watching {path}, which {key} mounts or has in .dockerignore"
-                    ));
+                    app.warn(&format!("not watching {path}, which {key} mounts or has in .dockerignore"));
                 }
                 if !rule.path.exists() {
-                    app.terminal
-                        .print_stderr(&format!("warning: {} does not exist yet", rule.path.display()));
+                    app.warn(&format!("{} does not exist yet", rule.path.display()));
                 }
                 let seen = tree.list(&FileListing::new());
                 let mut synced = seen.clone();
@@ -141,7 +138,7 @@ impl ProjectWatcher {
 
 /// Returns whether the step has succeeded.
 pub fn warn(app: &App, result: Result<()>) -> bool {
-    result.map_err(|failure| app.terminal.print_stderr(&format!("warning: {failure}"))).is_ok()
+    result.map_err(|failure| app.warn(&failure.to_string())).is_ok()
 }
 
 /// Applies the rules of one service, in the order of Docker Compose.
@@ -213,8 +210,7 @@ impl ActiveRule {
             return Err(containers::not_running(&self.key, None));
         }
         for one in others {
-            app.terminal
-                .print_stderr(&format!("warning: skipping {}, which has no reachable container", one.name));
+            app.warn(&format!("skipping {}, which has no reachable container", one.name));
         }
         let mut result = Ok(());
         for one in reachable {

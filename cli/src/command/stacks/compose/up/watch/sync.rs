@@ -99,8 +99,7 @@ impl SyncPlan {
             let opened = path
                 .symlink_metadata()
                 .and_then(|data| Ok((data.is_file().then(|| File::open(path)).transpose()?, data)));
-            let warn =
-                |error| app.terminal.print_stderr(&format!("warning: skipping {}: {error}", path.display()));
+            let warn = |error| app.warn(&format!("skipping {}: {error}", path.display()));
             let Ok((content, data)) = opened.map_err(warn) else { continue };
             let mut header = Header::new_gnu();
             header.set_metadata(&data);
