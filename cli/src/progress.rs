@@ -20,14 +20,14 @@ use skein_output::{
     service::name,
     text::{printable, shorten},
 };
-use skein_proto::v1::{Instance, JobPhase, Service};
+use skein_proto::v1::{Instance, JobPhase, Service, WatchInstancesRequest};
 use tokio::time::{Instant, sleep_until};
 
 use self::convergence::{GoalStatus, of_drained, of_removed, of_running, of_started};
 use crate::{
     app::App,
     failure::{Failure, Result, UnmetGoal, UnmetGoalReason},
-    watch::{InstancesSubject, ResumableWatch, WatchUpdate},
+    watch::{ResumableWatch, WatchUpdate},
 };
 
 /// Minimum time between two checks of the services while instances change.
@@ -256,20 +256,19 @@ async fn unplaced(app: &App, on_node: &[&Instance]) -> Result<Option<String>> {
 /// What the watches have reported so far.
 struct GoalTracker<'a> {
     goals: Vec<WaitGoal>,
-    watch: ResumableWatch<'a, InstancesSubject>,
+    watch: ResumableWatch<'a, WatchInstancesRequest>,
     instances: BTreeMap<String, Instance>,
     last_change: Instant,
 }
 
 impl<'a> GoalTracker<'a> {
     fn new(app: &'a App, goals: Vec<WaitGoal>) -> Self {
-        let subject = match goals.as_slice() {
-            [WaitGoal::Running { id, .. } | WaitGoal::Removed { id, .. }] => {
-                InstancesSubject { service: id.clone(), node: String::new() }
-            }
-            [WaitGoal::Drained { id, .. }] => InstancesSubject { service: String::new(), node: id.clone() },
-            _ => InstancesSubject::default(),
-        };
+        let mut subject = WatchInstancesRequest::default();
+        match goals.as_slice() {
+            [WaitGoal::Running { id, .. } | WaitGoal::Removed { id, .. }] => subject.service.clone_from(id),
+            [WaitGoal::Drained { id, .. }] => subject.node.clone_from(id),
+            _ => {}
+        }
         Self {
             goals,
             watch: ResumableWatch::new(&app.api.masters, subject),

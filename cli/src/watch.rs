@@ -36,15 +36,13 @@ pub enum WatchMessage<T> {
     Unknown,
 }
 
-/// The kind of object that a watch follows.
-pub trait WatchSubject {
+type Opened<Message> = Result<Response<Streaming<Message>>, Status>;
+
+/// The request of a watch, which selects the objects to follow.
+pub trait WatchSubject: Clone {
     type Item;
     type Message;
-    fn open(
-        &self,
-        channel: Connection,
-        after_revision: u64,
-    ) -> impl Future<Output = Result<Response<Streaming<Self::Message>>, Status>>;
+    fn open(self, channel: Connection, after_revision: u64) -> impl Future<Output = Opened<Self::Message>>;
     fn decode(message: Self::Message) -> WatchMessage<Self::Item>;
 }
 
@@ -140,7 +138,7 @@ impl<S: WatchSubject> WatchState<'_, S> {
         };
         self.address = address;
         self.snapshot.clear();
-        match self.subject.open(channel, self.revision).await {
+        match self.subject.clone().open(channel, self.revision).await {
             Ok(response) => {
                 self.stream = Some(response.into_inner());
                 Ok(())
@@ -167,21 +165,16 @@ impl<S: WatchSubject> WatchState<'_, S> {
             | Code::Unimplemented => Err(Failure::Refused(status.clone().into())),
             _ => {
                 self.masters.fail_over_from(&self.address);
-                self.wait(FailedMasterAttempt {
-                    address: self.address.clone(),
-                    reason: status.message().to_owned().into(),
-                })
-                .await
+                let reason = status.message().to_owned().into();
+                self.wait(FailedMasterAttempt { address: self.address.clone(), reason }).await
             }
         }
     }
 
     async fn wait(&mut self, attempt: FailedMasterAttempt) -> Result<()> {
         let masters = self.masters;
-        self.search
-            .get_or_insert_with(|| RequestRetry::begin(masters, RetrySafety::Read))
-            .pause(attempt, None)
-            .await
+        let search = self.search.get_or_insert_with(|| RequestRetry::begin(masters, RetrySafety::Read));
+        search.pause(attempt, None).await
     }
 
     fn take(&mut self, message: WatchMessage<S::Item>) {
@@ -207,100 +200,46 @@ impl<S: WatchSubject> WatchState<'_, S> {
     }
 }
 
-/// Implements `decode` for the messages in the module `$word`, whose changes have their object in `$field`.
-macro_rules! decode_objects {
-    ($word:ident, $field:ident) => {
-        fn decode(message: Self::Message) -> WatchMessage<Self::Item> {
-            match message.message {
-                Some($word::Message::Snapshot(item)) => WatchMessage::Snapshot(item),
-                Some($word::Message::Synced(synced)) => WatchMessage::Synced(synced.revision),
-                Some($word::Message::Changes(changes)) => {
-                    let changed = changes.changes.into_iter();
-                    let changed =
-                        changed.filter_map(|one| Some((one.r#type() == ChangeType::Deleted, one.$field?)));
-                    WatchMessage::Changes(changes.revision, changed.collect())
+/// Implements [`WatchSubject`] for the request of a watch whose changes have their object in `$field`.
+macro_rules! watch_objects {
+    ($request:ident, $client:ident.$method:ident, $response:ident, $word:ident, $field:ident: $item:ty) => {
+        impl WatchSubject for v1::$request {
+            type Item = $item;
+            type Message = v1::$response;
+
+            async fn open(mut self, channel: Connection, after_revision: u64) -> Opened<Self::Message> {
+                self.after_revision = after_revision;
+                api::$client(channel).$method(self).await
+            }
+
+            fn decode(message: Self::Message) -> WatchMessage<Self::Item> {
+                match message.message {
+                    Some($word::Message::Snapshot(item)) => WatchMessage::Snapshot(item),
+                    Some($word::Message::Synced(synced)) => WatchMessage::Synced(synced.revision),
+                    Some($word::Message::Changes(changes)) => {
+                        let changed = changes.changes.into_iter();
+                        let changed = changed
+                            .filter_map(|one| Some((one.r#type() == ChangeType::Deleted, one.$field?)));
+                        WatchMessage::Changes(changes.revision, changed.collect())
+                    }
+                    Some($word::Message::Bookmark(bookmark)) => WatchMessage::Bookmark(bookmark.revision),
+                    None => WatchMessage::Unknown,
                 }
-                Some($word::Message::Bookmark(bookmark)) => WatchMessage::Bookmark(bookmark.revision),
-                None => WatchMessage::Unknown,
             }
         }
     };
 }
 
-/// All services.
-pub struct ServicesSubject;
-/// Instances, filtered by service and by node. An empty filter matches all.
-#[derive(Debug, Clone, Default)]
-pub struct InstancesSubject {
-    pub service: String,
-    pub node: String,
-}
-/// All nodes.
-pub struct NodesSubject;
-/// Events about a subject. Empty means all.
-pub struct EventsSubject {
-    pub subject: String,
-}
+watch_objects!(WatchServicesRequest, services.watch_services, WatchServicesResponse, service_word, service: Service);
+watch_objects!(WatchInstancesRequest, instances.watch_instances, WatchInstancesResponse, instance_word, instance: Instance);
+watch_objects!(WatchNodesRequest, nodes.watch_nodes, WatchNodesResponse, node_word, node: Node);
 
-impl WatchSubject for ServicesSubject {
-    type Item = Service;
-    type Message = v1::WatchServicesResponse;
-
-    async fn open(
-        &self,
-        channel: Connection,
-        after_revision: u64,
-    ) -> Result<Response<Streaming<Self::Message>>, Status> {
-        let request = v1::WatchServicesRequest { after_revision, ..Default::default() };
-        api::services(channel).watch_services(request).await
-    }
-
-    decode_objects!(service_word, service);
-}
-
-impl WatchSubject for InstancesSubject {
-    type Item = Instance;
-    type Message = v1::WatchInstancesResponse;
-
-    async fn open(
-        &self,
-        channel: Connection,
-        after_revision: u64,
-    ) -> Result<Response<Streaming<Self::Message>>, Status> {
-        let (service, node) = (self.service.clone(), self.node.clone());
-        let request = v1::WatchInstancesRequest { after_revision, service, node };
-        api::instances(channel).watch_instances(request).await
-    }
-
-    decode_objects!(instance_word, instance);
-}
-
-impl WatchSubject for NodesSubject {
-    type Item = Node;
-    type Message = v1::WatchNodesResponse;
-
-    async fn open(
-        &self,
-        channel: Connection,
-        after_revision: u64,
-    ) -> Result<Response<Streaming<Self::Message>>, Status> {
-        api::nodes(channel).watch_nodes(v1::WatchNodesRequest { after_revision }).await
-    }
-
-    decode_objects!(node_word, node);
-}
-
-impl WatchSubject for EventsSubject {
+impl WatchSubject for v1::WatchEventsRequest {
     type Item = Event;
     type Message = v1::WatchEventsResponse;
 
-    async fn open(
-        &self,
-        channel: Connection,
-        after_revision: u64,
-    ) -> Result<Response<Streaming<Self::Message>>, Status> {
-        let request = v1::WatchEventsRequest { after_revision, subject: self.subject.clone() };
-        api::events(channel).watch_events(request).await
+    async fn open(self, channel: Connection, after_revision: u64) -> Opened<Self::Message> {
+        api::events(channel).watch_events(Self { after_revision, ..self }).await
     }
 
     fn decode(message: Self::Message) -> WatchMessage<Event> {

@@ -6,12 +6,13 @@
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use skein_output::{self as output, OutputFormat, TableRow, table, text};
+use skein_proto::v1::{WatchInstancesRequest, WatchNodesRequest, WatchServicesRequest};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
     app::App,
     failure::Result,
-    watch::{InstancesSubject, NodesSubject, ResumableWatch, ServicesSubject, WatchSubject},
+    watch::{ResumableWatch, WatchSubject},
 };
 
 /// Minimum time between two fetches.
@@ -56,21 +57,20 @@ where
 }
 
 struct RefreshWatches<'a> {
-    services: Option<ResumableWatch<'a, ServicesSubject>>,
-    instances: Option<ResumableWatch<'a, InstancesSubject>>,
-    nodes: Option<ResumableWatch<'a, NodesSubject>>,
+    services: Option<ResumableWatch<'a, WatchServicesRequest>>,
+    instances: Option<ResumableWatch<'a, WatchInstancesRequest>>,
+    nodes: Option<ResumableWatch<'a, WatchNodesRequest>>,
     longest: Duration,
 }
 
 impl<'a> RefreshWatches<'a> {
     fn new(app: &'a App, source: RefreshTrigger) -> Self {
-        let masters = &app.api.masters;
         let has = |wanted: &[RefreshTrigger]| wanted.contains(&source);
         Self {
-            services: has(&[RefreshTrigger::Services]).then(|| ResumableWatch::new(masters, ServicesSubject)),
+            services: has(&[RefreshTrigger::Services]).then(|| watch_all(app)),
             instances: has(&[RefreshTrigger::Services, RefreshTrigger::Instances, RefreshTrigger::Nodes])
-                .then(|| ResumableWatch::new(masters, InstancesSubject::default())),
-            nodes: has(&[RefreshTrigger::Nodes]).then(|| ResumableWatch::new(masters, NodesSubject)),
+                .then(|| watch_all(app)),
+            nodes: has(&[RefreshTrigger::Nodes]).then(|| watch_all(app)),
             longest: match source {
                 RefreshTrigger::Every(pause) => pause,
                 _ => LONGEST_PAUSE,
@@ -91,6 +91,10 @@ impl<'a> RefreshWatches<'a> {
         skip_until(&mut self.instances, soon).await?;
         skip_until(&mut self.nodes, soon).await
     }
+}
+
+fn watch_all<'a, S: WatchSubject + Default + 'a>(app: &'a App) -> ResumableWatch<'a, S> {
+    ResumableWatch::new(&app.api.masters, S::default())
 }
 
 async fn skip_until<S: WatchSubject>(

@@ -25,7 +25,7 @@ use crate::{
     app::App,
     completion,
     failure::{Failure, Result},
-    watch::{InstancesSubject, ResumableWatch, WatchUpdate},
+    watch::{ResumableWatch, WatchUpdate},
 };
 
 /// Time for the node to report a process whose output has ended.
@@ -195,7 +195,7 @@ fn outcome(instance: &Instance) -> Result<()> {
 
 /// Waits until the job's instance meets a condition, and reports what delays its start.
 pub async fn wait_for(app: &App, job: &Service, is_met: impl Fn(&Instance) -> bool) -> Result<Instance> {
-    let subject = InstancesSubject { service: job.id.clone(), node: String::new() };
+    let subject = v1::WatchInstancesRequest { service: job.id.clone(), ..Default::default() };
     let (mut watch, mut shown, mut latest) =
         (ResumableWatch::new(&app.api.masters, subject), String::new(), 0);
     loop {

@@ -2,14 +2,14 @@
 
 use clap_complete::ArgValueCompleter;
 use skein_output::{OutputFormat, TableRow, table, text};
-use skein_proto::v1::Event;
+use skein_proto::v1::{Event, WatchEventsRequest};
 
 use crate::{
     app::App,
     command::note_if_unknown,
     completion,
     failure::Result,
-    watch::{EventsSubject, ResumableWatch, WatchUpdate},
+    watch::{ResumableWatch, WatchUpdate},
 };
 
 /// Show cluster events, oldest first
@@ -57,57 +57,39 @@ async fn past_events(app: &App, args: &ClusterEventsArgs) -> Result<Vec<Event>> 
 }
 
 async fn follow(app: &App, args: &ClusterEventsArgs) -> Result<()> {
-    let mut watch = ResumableWatch::new(&app.api.masters, EventsSubject { subject: args.subject.clone() });
+    let subject = WatchEventsRequest { subject: args.subject.clone(), ..Default::default() };
     // The watch starts before the list is read, so that no event between the two is missed.
-    let mut last = 0;
-    let mut printer = EventPrinter::new(app);
+    let mut watch = ResumableWatch::new(&app.api.masters, subject);
+    let (mut last, mut widths) = (0, Vec::new());
     loop {
-        let event = match watch.next().await? {
-            WatchUpdate::All(_) => {
-                for event in past_events(app, args).await? {
-                    if event.sequence > last {
-                        last = event.sequence;
-                        printer.show(event)?;
-                    }
-                }
-                continue;
-            }
-            WatchUpdate::Changed(event) | WatchUpdate::Gone(event) => event,
+        let events = match watch.next().await? {
+            WatchUpdate::All(_) => past_events(app, args).await?,
+            WatchUpdate::Changed(event) | WatchUpdate::Gone(event) => vec![event],
         };
-        if event.sequence > last {
-            last = event.sequence;
-            printer.show(event)?;
+        for event in events {
+            if event.sequence > last {
+                last = event.sequence;
+                app.terminal.print(&render(event, app.format, &mut widths))?;
+            }
         }
     }
 }
 
-/// Prints rows one at a time. Each column is as wide as its widest cell so far.
-struct EventPrinter<'a> {
-    app: &'a App,
-    widths: Vec<usize>,
-}
-
-impl<'a> EventPrinter<'a> {
-    const fn new(app: &'a App) -> Self {
-        Self { app, widths: Vec::new() }
-    }
-
-    fn show(&mut self, event: Event) -> Result<()> {
-        let wide = self.app.format == OutputFormat::Wide;
-        let line = match self.app.format {
-            OutputFormat::Json => event.json().to_string() + "\n",
-            OutputFormat::Yaml => format!("---\n{}", skein_output::yaml::render(&event.json())),
-            OutputFormat::Name => event.name() + "\n",
-            OutputFormat::Table | OutputFormat::Wide => {
-                let rows = table::rows(&[event], wide, text::now());
-                let widths = table::widths(&table::titles(Event::COLUMNS, wide), &rows);
-                self.widths.resize(widths.len(), 0);
-                for (known, width) in self.widths.iter_mut().zip(widths) {
-                    *known = width.max(*known);
-                }
-                rows.iter().map(|row| table::line(row, &self.widths, None)).collect()
+/// Formats one row. Each column is as wide as its widest cell so far.
+fn render(event: Event, format: OutputFormat, known: &mut Vec<usize>) -> String {
+    let wide = format == OutputFormat::Wide;
+    match format {
+        OutputFormat::Json => event.json().to_string() + "\n",
+        OutputFormat::Yaml => format!("---\n{}", skein_output::yaml::render(&event.json())),
+        OutputFormat::Name => event.name() + "\n",
+        OutputFormat::Table | OutputFormat::Wide => {
+            let rows = table::rows(&[event], wide, text::now());
+            let widths = table::widths(&table::titles(Event::COLUMNS, wide), &rows);
+            known.resize(widths.len(), 0);
+            for (known, width) in known.iter_mut().zip(widths) {
+                *known = width.max(*known);
             }
-        };
-        Ok(self.app.terminal.print(&line)?)
+            rows.iter().map(|row| table::line(row, known, None)).collect()
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::{future::pending, time::SystemTime};
 
 use serde_json::json;
 use skein_output::text::printable;
-use skein_proto::v1::Event;
+use skein_proto::v1::{Event, WatchEventsRequest};
 use tokio::time::sleep;
 
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     failure::Result,
     project::Project,
     time_argument,
-    watch::{EventsSubject, ResumableWatch, WatchUpdate},
+    watch::{ResumableWatch, WatchUpdate},
 };
 
 /// Stream the project's events
@@ -45,7 +45,7 @@ pub async fn run(app: &App, project: &Project, args: &EventsArgs) -> Result<()> 
         Some(until) => sleep(until.duration_since(SystemTime::now()).unwrap_or_default()).await,
         None => pending().await,
     };
-    let mut watch = ResumableWatch::new(&app.api.masters, EventsSubject { subject: String::new() });
+    let mut watch = ResumableWatch::new(&app.api.masters, WatchEventsRequest::default());
     let mut update = watch.next().await?;
     loop {
         let mut events = match update {
