@@ -125,7 +125,9 @@ pub enum Command {
 /// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<()> {
     match command {
-        Command::Apply(args) => Box::pin(apply::run(app, args)).await,
+        Command::Apply(args) => {
+            Box::pin(apply::deploy(app, &args.file, args.name.as_deref(), &args.options)).await
+        }
         Command::Compose(args) => Box::pin(compose::run(app, *args)).await,
         Command::Plan(args) => plan::run(app, args).await,
         Command::Service(command) => service::run(app, command).await,

@@ -6,7 +6,7 @@
 //!
 //! Invariant: if the cluster does not respond in time, no names are offered and the shell shows no error.
 
-use std::{collections::BTreeMap, env, ffi::OsStr, time::Duration};
+use std::{env, ffi::OsStr, time::Duration};
 
 use clap_complete::{CompleteEnv, CompletionCandidate, Shell};
 
@@ -72,7 +72,7 @@ pub fn services_to_scale(typed: &OsStr) -> Vec<CompletionCandidate> {
 
 /// Completes the names of contexts, which are stored in a file on this machine.
 pub fn contexts(typed: &OsStr) -> Vec<CompletionCandidate> {
-    let contexts = contexts::load(&contexts::path(&environment()));
+    let contexts = contexts::load(&contexts::path(&target::environment()));
     matching(typed, contexts.map(|contexts| contexts.names()).unwrap_or_default())
 }
 
@@ -81,15 +81,9 @@ fn matching(typed: &OsStr, names: Vec<String>) -> Vec<CompletionCandidate> {
     names.into_iter().filter(|name| name.starts_with(&*typed)).map(CompletionCandidate::new).collect()
 }
 
-fn environment() -> BTreeMap<String, String> {
-    env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect()
-}
-
 fn of_cluster(kinds: &[NameKind]) -> Vec<String> {
     let words: Vec<String> = env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
-    let environment = environment();
+    let environment = target::environment();
     let given = value_of(&words, &["-m", "--master"]).unwrap_or_default();
     let given = given.split(',').filter(|master| !master.is_empty()).map(str::to_owned).collect();
     let (given, context) = target::named(given, value_of(&words, &["--context"]), &environment);

@@ -44,16 +44,9 @@ impl NameKind {
 
     /// Parses the kind of an object as API errors spell it.
     pub fn of_object(name: &str) -> Option<Self> {
-        match name {
-            "service" => Some(Self::Service),
-            "instance" => Some(Self::Instance),
-            "node" => Some(Self::Node),
-            "config" => Some(Self::Config),
-            "pool" => Some(Self::Pool),
-            "secret" => Some(Self::Secret),
-            "user" => Some(Self::User),
-            _ => None,
-        }
+        let kinds =
+            [Self::Service, Self::Instance, Self::Node, Self::Config, Self::Pool, Self::Secret, Self::User];
+        kinds.into_iter().find(|kind| kind.word() == name)
     }
 }
 

@@ -42,10 +42,7 @@ const REQUIRES_LINUX: &str = "this command manages a master or node on this mach
 /// Runs the command line of this process and returns its exit code.
 pub async fn run() -> u8 {
     let arguments: Vec<OsString> = env::args_os().collect();
-    // Compose files can only use variables that are valid UTF-8.
-    let environment: BTreeMap<String, String> = env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect();
+    let environment = target::environment();
     let (arguments, conventions) = match DockerComposeCall::of(&arguments, &environment) {
         None => (arguments, ComposeConventions::default()),
         Some(DockerComposeCall::Command(arguments)) => (arguments, ComposeConventions::DOCKER_COMPOSE),
@@ -70,63 +67,45 @@ async fn dispatch(
 ) -> u8 {
     (cli.global.master, cli.global.context) =
         target::named(cli.global.master, cli.global.context, &environment);
-    let terminal = Terminal::new(cli.global.quiet);
+    let terminal = Rc::new(Terminal::new(cli.global.quiet));
     let Some(command) = cli.command else {
         let text = help::grouped().render_help().to_string();
         return finish(terminal.print(&text).map_err(Failure::from), &terminal);
     };
-    match command {
+    let (global, contexts) = (&cli.global, contexts::path(&environment));
+    let result = match command {
         Command::Init(_) | Command::Join(_) | Command::Leave(_) | Command::Up(_) | Command::Down(_)
             if !cfg!(target_os = "linux") =>
         {
-            finish(Err(Failure::Usage(REQUIRES_LINUX.to_owned())), &terminal)
+            Err(Failure::Usage(REQUIRES_LINUX.to_owned()))
         }
-        Command::Completions(args) => finish(completions::run(&terminal, Cli::command(), &args), &terminal),
-        Command::Manual(args) => finish(manual::run(Cli::command(), &args), &terminal),
-        Command::Simulate(command) => {
-            finish(simulate::run(&terminal, cli.global.output, &command), &terminal)
-        }
-        Command::Context(command) => {
-            let path = contexts::path(&environment);
-            finish(context::run(&terminal, cli.global.output, &path, command), &terminal)
-        }
-        Command::Logout(_) => {
-            let path = contexts::path(&environment);
-            finish(login::log_out(&terminal, &path, cli.global.context.as_deref()), &terminal)
-        }
-        Command::Up(args) => {
-            let ended = tokio::select! {
-                ended = up::up(&terminal, &environment, &args) => ended,
-                () = ctrl_c() => return EXIT_INTERRUPTED,
-            };
-            finish(ended, &terminal)
-        }
-        Command::Down(args) => finish(up::down(&terminal, &environment, &args).await, &terminal),
-        Command::Init(args) => {
-            finish(Box::pin(init::run(&terminal, cli.global.timeout, &args)).await, &terminal)
-        }
-        Command::Join(args) => {
-            finish(Box::pin(join::run(&terminal, cli.global.timeout, &args)).await, &terminal)
-        }
-        command => {
-            let terminal = Rc::new(terminal);
-            match connect(&cli.global, &command, environment, conventions, &terminal) {
-                Ok(app) => match command {
-                    // These also work when the cluster is unreachable or not formed.
-                    Command::Leave(args) => finish(Box::pin(leave::run(app, &args)).await, &terminal),
-                    Command::Doctor(_) => finish(Box::pin(doctor::run(&app)).await, &terminal),
-                    Command::Cluster(ClusterCommand::Create(args)) => {
-                        finish(Box::pin(create::run(app, &args)).await, &terminal)
-                    }
-                    command => with_cluster(&app, command).await,
-                },
-                Err(failure) => match finish(Err(failure), &terminal) {
-                    _ if conventions.has_docker_output => EXIT_FAILED,
-                    code => code,
-                },
+        Command::Completions(args) => completions::run(&terminal, Cli::command(), &args),
+        Command::Manual(args) => manual::run(Cli::command(), &args),
+        Command::Simulate(command) => simulate::run(&terminal, global.output, &command),
+        Command::Context(command) => context::run(&terminal, global.output, &contexts, command),
+        Command::Logout(_) => login::log_out(&terminal, &contexts, global.context.as_deref()),
+        Command::Up(args) => tokio::select! {
+            ended = up::up(&terminal, &environment, &args) => ended,
+            () = ctrl_c() => return EXIT_INTERRUPTED,
+        },
+        Command::Down(args) => up::down(&terminal, &environment, &args).await,
+        Command::Init(args) => Box::pin(init::run(&terminal, global.timeout, &args)).await,
+        Command::Join(args) => Box::pin(join::run(&terminal, global.timeout, &args)).await,
+        command => match (connect(global, &command, environment, conventions, &terminal), command) {
+            // These also work when the cluster is unreachable or not formed.
+            (Ok(app), Command::Leave(args)) => Box::pin(leave::run(app, &args)).await,
+            (Ok(app), Command::Doctor(_)) => Box::pin(doctor::run(&app)).await,
+            (Ok(app), Command::Cluster(ClusterCommand::Create(args))) => {
+                Box::pin(create::run(app, &args)).await
             }
-        }
-    }
+            (Ok(app), command) => return with_cluster(&app, command).await,
+            (Err(failure), _) => {
+                let code = finish(Err(failure), &terminal);
+                return if conventions.has_docker_output { EXIT_FAILED } else { code };
+            }
+        },
+    };
+    finish(result, &terminal)
 }
 
 async fn with_cluster(app: &App, command: Command) -> u8 {

@@ -32,6 +32,13 @@ pub struct ConnectionTarget {
     pub access: ClientCredentials,
 }
 
+/// The variables of this process. Compose files can only use those that are valid UTF-8.
+pub fn environment() -> BTreeMap<String, String> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
 /// Returns the masters or the context specified by `--master` and `--context`, or otherwise by environment variables.
 pub fn named(
     masters: Vec<String>,

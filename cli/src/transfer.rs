@@ -51,7 +51,11 @@ pub async fn files(app: &App, stack: &mut Stack) -> Result<()> {
 
 /// Like [`files`], for a start or a restart. Of the paths at a home, only that checkout sends snapshots for other nodes.
 pub async fn copied_files(app: &App, stack: &mut Stack) -> Result<()> {
-    let mounts = if stack.paths.is_empty() { Vec::new() } else { deployed_mounts(app, stack).await? };
+    let mounts = if stack.paths.is_empty() {
+        Vec::new()
+    } else {
+        mounts_of(&app.api.stack_services(&stack.name).await?)
+    };
     Box::pin(home::select_snapshots(app, stack, &mounts)).await?;
     files(app, stack).await
 }
@@ -224,10 +228,6 @@ fn check_mount_point(stack: &Stack, path: &ProjectPath) -> Result<()> {
         path.key,
         outer.key
     ))
-}
-
-async fn deployed_mounts(app: &App, stack: &Stack) -> Result<Vec<Mount>> {
-    Ok(mounts_of(&app.api.stack_services(&stack.name).await?))
 }
 
 fn mounts_of(known: &[Service]) -> Vec<Mount> {

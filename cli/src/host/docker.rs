@@ -30,21 +30,12 @@ impl DockerEndpoint {
 
     /// The IDs of a node's running containers, or of all its containers.
     pub async fn containers(&self, node: &str, all: bool) -> Result<Vec<String>, String> {
-        let listed = self.get(&format!("/containers/json?all={all}")).await?;
-        let own =
-            listed.as_array().into_iter().flatten().filter(|one| one["Labels"]["io.skein.node"] == node);
-        Ok(own.filter_map(|one| one["Id"].as_str().map(str::to_owned)).collect())
+        Ok(of_node(&self.get(&format!("/containers/json?all={all}")).await?, node, "Id"))
     }
 
     /// The names of the volumes that a node has created.
     pub async fn volumes(&self, node: &str) -> Result<Vec<String>, String> {
-        let listed = self.get("/volumes").await?;
-        let own = listed["Volumes"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|one| one["Labels"]["io.skein.node"] == node);
-        Ok(own.filter_map(|one| one["Name"].as_str().map(str::to_owned)).collect())
+        Ok(of_node(&self.get("/volumes").await?["Volumes"], node, "Name"))
     }
 
     /// Stops a container gracefully and removes it. Its volumes are kept.
@@ -83,6 +74,12 @@ impl DockerEndpoint {
         let response = timeout(TIMEOUT, call).await.unwrap_or_else(|_| Err("timed out".into()));
         response.map_err(|error| format!("Docker at {}: {error}", self.0))
     }
+}
+
+/// One field of each listed object that belongs to the node.
+fn of_node(list: &Value, node: &str, field: &str) -> Vec<String> {
+    let own = list.as_array().into_iter().flatten().filter(|one| one["Labels"]["io.skein.node"] == node);
+    own.filter_map(|one| one[field].as_str().map(str::to_owned)).collect()
 }
 
 async fn exchange(

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     fs::File,
     io::{self, Seek as _, Write as _},
-    process::Stdio,
+    process::{Output, Stdio},
 };
 
 use skein_common::image::with_tag;
@@ -46,10 +46,15 @@ async fn relay(output: Option<impl AsyncRead + Unpin>, terminal: &Terminal, labe
     }
 }
 
+/// `None` = the docker command cannot run.
+async fn output_of(arguments: &[&str]) -> Option<Output> {
+    Command::new("docker").args(arguments).kill_on_drop(true).output().await.ok()
+}
+
 /// Flags depend on the versions of the client and the daemon, on plugins and on the environment.
 async fn supports(subcommand: &str, flag: &str) -> bool {
-    let help = Command::new("docker").args([subcommand, "--help"]).kill_on_drop(true).output().await;
-    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).split_whitespace().any(|word| word == flag))
+    let help = output_of(&[subcommand, "--help"]).await;
+    help.is_some_and(|help| String::from_utf8_lossy(&help.stdout).split_whitespace().any(|word| word == flag))
 }
 
 /// Only BuildKit has a choice of progress displays.
@@ -58,12 +63,7 @@ pub(super) async fn uses_buildkit() -> bool {
 }
 
 pub(super) async fn driver_of(builder: &str) -> Option<String> {
-    let output = Command::new("docker")
-        .args(["buildx", "inspect", "--", builder])
-        .kill_on_drop(true)
-        .output()
-        .await
-        .ok()?;
+    let output = output_of(&["buildx", "inspect", "--", builder]).await?;
     String::from_utf8_lossy(&output.stdout)
         .lines()
         .find_map(|line| Some(line.strip_prefix("Driver:")?.trim().to_owned()))
@@ -123,21 +123,17 @@ pub(super) async fn build(
 
 /// `None` = the local Docker does not have the image, or is not installed.
 pub async fn inspect(image: &str) -> Option<ImageProvenance> {
-    let mut command = Command::new("docker");
-    command.args(["image", "inspect", "--", image]).kill_on_drop(true);
-    let output = command.output().await.ok().filter(|output| output.status.success())?;
+    let output =
+        output_of(&["image", "inspect", "--", image]).await.filter(|output| output.status.success())?;
     serde_json::from_slice::<Vec<ImageProvenance>>(&output.stdout).ok()?.pop()
 }
 
 /// `None` = the local Docker does not have the network, or is not installed.
 pub async fn inspect_network(name: &str) -> Option<serde_json::Value> {
-    let mut command = Command::new("docker");
-    let output = command.args(["network", "inspect", "--", name]).kill_on_drop(true).output().await.ok()?;
+    let output = output_of(&["network", "inspect", "--", name]).await?;
     // Docker also accepts the start of an ID.
-    serde_json::from_slice::<Vec<serde_json::Value>>(&output.stdout)
-        .ok()?
-        .pop()
-        .filter(|one| one["Name"] == name)
+    let mut found: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).ok()?;
+    found.pop().filter(|one| one["Name"] == name)
 }
 
 /// The IDs of the images of those containers that the local Docker has.

@@ -45,13 +45,9 @@ pub async fn images(
     let is_forced = |service: &StackService| {
         service.build.as_ref().is_some_and(|one| one.on_every_deployment) || removed.contains(&service.key)
     };
-    images::build(
-        app,
-        stack,
-        |one| build == BuildWhen::Always || (build != BuildWhen::Never && is_forced(one)),
-        false,
-    )
-    .await?;
+    let is_due =
+        |one: &StackService| build == BuildWhen::Always || (build != BuildWhen::Never && is_forced(one));
+    images::build(app, stack, is_due, false).await?;
     local::follow_tags(app, stack, false).await?;
     if build == BuildWhen::MissingOrUndone {
         let undone = Box::pin(local::rolled_back(app, stack, known)).await;

@@ -11,13 +11,9 @@ use std::{
 };
 
 use skein_compose::{ProjectPath, Stack, stack::name_of_folder};
-use tonic::Code;
 
-use crate::{
-    app::App,
-    cache,
-    failure::{Failure, Result},
-};
+use super::stale_copies::visible_volumes;
+use crate::{app::App, cache, failure::Result};
 
 /// Returns a sentence for each of the `new` volumes that the cluster has only under an earlier name of the project.
 pub(super) async fn find(app: &App, stack: &Stack, new: &[&ProjectPath]) -> Result<Vec<String>> {
@@ -34,16 +30,10 @@ pub(super) async fn find(app: &App, stack: &Stack, new: &[&ProjectPath]) -> Resu
     for name in &earlier {
         is_deployed |= !app.api.stack_services(name).await?.is_empty();
     }
-    let volumes: Vec<_> = match app.api.volumes().await {
-        Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => Vec::new(),
-        // The data at a home follows a rename, but two stacks must not use it.
-        listed => listed?
-            .volumes
-            .into_iter()
-            .filter(|volume| is_deployed || volume.home_path.is_empty())
-            .map(|volume| volume.name)
-            .collect(),
-    };
+    // The data at a home follows a rename, but two stacks must not use it.
+    let listed =
+        visible_volumes(app).await?.into_iter().filter(|one| is_deployed || one.home_path.is_empty());
+    let volumes: Vec<_> = listed.map(|volume| volume.name).collect();
     let describe = |path: &&ProjectPath| {
         let name = name_with_volume(&stack.name, &path.name, &earlier, &volumes)?;
         Some(format!(

@@ -10,13 +10,9 @@ use skein_common::service::Mount;
 use skein_compose::{ProjectPath, Stack};
 use skein_project_files::{PathRole, role_of_path};
 use skein_proto::v1::{Liveness, StorageQuery, Volume};
-use tonic::Code;
 
 use super::local_node;
-use crate::{
-    app::App,
-    failure::{Failure, Result},
-};
+use crate::{app::App, failure::Result};
 
 pub(super) fn physical(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
@@ -118,9 +114,9 @@ pub(super) async fn other_installations(app: &App, stack: &Stack) -> Result<Vec<
     Ok(paths.into_iter().filter_map(describe).collect())
 }
 
-async fn visible_volumes(app: &App) -> Result<Vec<Volume>> {
+pub(super) async fn visible_volumes(app: &App) -> Result<Vec<Volume>> {
     match app.api.volumes().await {
-        Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => Ok(Vec::new()),
+        Err(failure) if failure.is_denied() => Ok(Vec::new()),
         listed => Ok(listed?.volumes),
     }
 }

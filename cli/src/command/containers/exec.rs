@@ -6,7 +6,7 @@
 
 mod pipes;
 
-use std::{cell::RefCell, time::Duration};
+use std::{cell::RefCell, io, time::Duration};
 
 use clap_complete::ArgValueCompleter;
 use skein_proto::{
@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt as _;
 
-use self::pipes::StdioPipes;
+use self::pipes::ThreadedWriter;
 use crate::{
     api,
     app::App,
@@ -93,18 +93,19 @@ pub(super) async fn run_attached(
     interactive: bool,
     tty: bool,
 ) -> Result<()> {
-    let mut pipes = StdioPipes::open(interactive);
+    let (mut stdout, mut stderr) = (ThreadedWriter::start(io::stdout()), ThreadedWriter::start(io::stderr()));
     // From here on, dropping this value restores the terminal, however the function returns.
     let raw = if tty && interactive { ModeGuard::raw()? } else { None };
     let credit = Semaphore::new(STDIN_WINDOW);
     let ended = tokio::select! {
-        ended = output(&mut answers, &mut pipes.out, &credit) => ended,
+        ended = output(&mut answers, &mut stdout, &mut stderr, &credit) => ended,
         // Docker detaches from a main process at the end of the input, so unused input stays open.
-        never = input(&requests, &mut pipes.input, &credit), if interactive => match never {},
+        never = input(&requests,  &credit), if interactive => match never {},
         never = resizes(&requests, tty) => match never {},
         code = termination_signal() => Err(Failure::Command(code)),
     };
-    let shown = tokio::time::timeout(SHOWN_WITHIN, pipes.out.finish()).await;
+    let shown =
+        tokio::time::timeout(SHOWN_WITHIN, async { stdout.finish().await.and(stderr.finish().await) }).await;
     drop(raw);
     let code = ended?;
     shown.unwrap_or(Ok(()))?;
@@ -188,13 +189,14 @@ pub(super) const fn request(message: exec_request::Message) -> v1::ExecRequest {
 /// Writes the output until the command exits, and returns its exit code.
 async fn output(
     answers: &mut Streaming<v1::ExecResponse>,
-    out: &mut pipes::OutputWriters,
+    stdout: &mut ThreadedWriter,
+    stderr: &mut ThreadedWriter,
     credit: &Semaphore,
 ) -> Result<i32> {
     loop {
         match answers.message().await.map_err(lost)?.map(|answer| answer.message) {
-            Some(Some(Said::Stdout(bytes))) => out.stdout(bytes).await?,
-            Some(Some(Said::Stderr(bytes))) => out.stderr(bytes).await?,
+            Some(Some(Said::Stdout(bytes))) => stdout.write(bytes).await?,
+            Some(Some(Said::Stderr(bytes))) => stderr.write(bytes).await?,
             Some(Some(Said::Exit(v1::ExecExit { code }))) => return Ok(code),
             Some(Some(Said::StdinTaken(bytes))) => {
                 credit.add_permits(usize::try_from(bytes).unwrap_or(0).min(STDIN_WINDOW));
@@ -205,7 +207,7 @@ async fn output(
                 let note = format!(
                     "{instance_name} on {node_name} uses a snapshot of the project's files: edits reach it at the next up or restart\r\n"
                 );
-                out.stderr(note.into()).await?;
+                stderr.write(note.into()).await?;
             }
             Some(Some(Said::Started(_)) | None) => {}
             None => return Err(lost(Status::unavailable("the stream was closed"))),
@@ -222,12 +224,9 @@ fn lost(status: Status) -> Failure {
 }
 
 /// Sends standard input. Never returns, because output may continue after the end of the input.
-async fn input(
-    requests: &ExecRequestSender,
-    input: &mut pipes::StdinReader,
-    credit: &Semaphore,
-) -> std::convert::Infallible {
-    while let Some(bytes) = input.next().await {
+async fn input(requests: &ExecRequestSender, credit: &Semaphore) -> std::convert::Infallible {
+    let mut input = pipes::read_stdin();
+    while let Some(bytes) = input.recv().await {
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         if let Ok(permits) = credit.acquire_many(size).await {
             permits.forget();

@@ -78,11 +78,8 @@ pub struct RunOptions {
 /// # Errors
 /// When the command cannot be started, or exits with a code other than 0.
 pub async fn run(app: &App, args: RunArgs) -> Result<()> {
-    let job = start(
-        app,
-        v1::RunOneOffRequest { service: args.service, ..args.options.request(app, &args.command)? },
-    )
-    .await?;
+    let request = v1::RunOneOffRequest { service: args.service, ..args.options.request(app, &args.command)? };
+    let job = start(app, request).await?;
     if args.options.detach {
         return app.print_done(&job, &format!("{0} started\nnext: skein logs -f {0}", name(&job)));
     }

@@ -72,12 +72,6 @@ pub struct ApplyStackArgs {
 
 /// # Errors
 /// When the file is invalid, the cluster rejects it, or the services do not become ready in time.
-pub async fn run(app: &App, args: ApplyStackArgs) -> Result<()> {
-    Box::pin(deploy(app, &args.file, args.name.as_deref(), &args.options)).await
-}
-
-/// # Errors
-/// As [`run`].
 pub async fn deploy(
     app: &App,
     files: &[PathBuf],

@@ -70,13 +70,9 @@ pub async fn run(app: &App, args: PlanArgs) -> Result<()> {
 }
 
 async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan> {
-    let mut stack = Box::pin(compose_files::read_in_deployed_dialect(
-        app,
-        &args.file,
-        args.name.as_deref(),
-        &args.profiles,
-    ))
-    .await?;
+    let reading =
+        compose_files::read_in_deployed_dialect(app, &args.file, args.name.as_deref(), &args.profiles);
+    let mut stack = Box::pin(reading).await?;
     let home = transfer::HomeOptions { accepts_change: true, ..Default::default() };
     let options = PreparationOptions { home, dry_run: true, ..Default::default() };
     let images = async |stack: &mut Stack, known: &[Service]| {

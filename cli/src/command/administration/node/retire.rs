@@ -55,11 +55,8 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<()> {
         Err(failure) if failure.is_not_found() && !args.dry_run => {
             // The masters may have removed it since an earlier command was interrupted.
             let operations = app.api.operations().await?;
-            return finish(
-                app,
-                operations.into_iter().find(|one| has_removed(one, &args.node)).ok_or(failure)?,
-            )
-            .await;
+            let removal = operations.into_iter().find(|one| has_removed(one, &args.node));
+            return finish(app, removal.ok_or(failure)?).await;
         }
         node => node?,
     };

@@ -79,30 +79,21 @@ impl PoolCheck<'_> {
         let is_past = |pool: &Pool, last| phase(pool).is_none_or(|phase| phase > last);
         self.wait("create", |pool| is_past(pool, PoolPhase::Asked)).await?;
         if let Some(why) = self.reason(name, "given-up").await? {
-            return Err(self.failed(
-                "create",
-                &why,
-                "correct the provider's settings, or try another machine type",
-            ));
+            let remedy = "correct the provider's settings, or try another machine type";
+            return Err(self.failed("create", &why, remedy));
         }
         self.passed("create", &format!("{name} is booting"))?;
         let is_blocked = |pool: &Pool| obstacle(pool, name).is_some();
         let pool = self.wait("join", |pool| is_past(pool, PoolPhase::Arriving) || is_blocked(pool)).await?;
         if let Some(why) = obstacle(&pool, name).filter(|_| !is_past(&pool, PoolPhase::Arriving)) {
-            return Err(self.failed(
-                "join",
-                why,
-                "make machines join with the requested --name or their --provider-id",
-            ));
+            let remedy = "make machines join with the requested --name or their --provider-id";
+            return Err(self.failed("join", why, remedy));
         }
         let Some(took) = self.reason(name, "joined").await? else {
             let remedy = "make sure that new machines can install Skein and reach the masters' API port; during a \
                 check, the boot script's output is in the machine's /var/log/cloud-init-output.log";
-            return Err(self.failed(
-                "join",
-                &self.reason(name, "given-up").await?.unwrap_or_default(),
-                remedy,
-            ));
+            let why = self.reason(name, "given-up").await?.unwrap_or_default();
+            return Err(self.failed("join", &why, remedy));
         };
         self.passed("join", &took)?;
         // A drain can start and be canceled between two polls.
@@ -116,22 +107,16 @@ impl PoolCheck<'_> {
             .unwrap_or_default();
         if self.reason(name, "retired").await?.is_none() {
             let why = self.reason(name, "unusable").await?;
-            return Err(self.failed(
-                "network",
-                why.as_deref().unwrap_or("the machine was lost"),
-                "correct the machine image",
-            ));
+            let why = why.as_deref().unwrap_or("the machine was lost");
+            return Err(self.failed("network", why, "correct the machine image"));
         }
         let (cores, memory) = (text::cores(size.cpu_millis), text::bytes(size.memory_bytes));
         self.passed("network", &format!("the node can run instances, and has {cores} cores and {memory}"))?;
         let has_ended = |pool: &Pool| matches!(phase(pool), None | Some(PoolPhase::Joined));
         let pool = self.wait("delete", |pool| has_ended(pool) || is_blocked(pool)).await?;
         if let Some(why) = obstacle(&pool, name).filter(|_| !has_ended(&pool)) {
-            return Err(self.failed(
-                "delete",
-                why,
-                "make sure that the provider lists the machine with its name",
-            ));
+            let remedy = "make sure that the provider lists the machine with its name";
+            return Err(self.failed("delete", why, remedy));
         }
         if let Some(why) = self.reason(name, "kept").await? {
             return Err(self.failed("delete", &why, &format!("{name} stays in the pool; see skein pool ls")));
@@ -156,11 +141,8 @@ impl PoolCheck<'_> {
         }
         let actual = skein_security::crypto::digest(&output.stdout).to_string();
         if !actual.eq_ignore_ascii_case(&package.sha256) {
-            return Err(self.failed(
-                "package",
-                &format!("the file's checksum is {actual}"),
-                "correct package.url or package.sha256",
-            ));
+            let why = format!("the file's checksum is {actual}");
+            return Err(self.failed("package", &why, "correct package.url or package.sha256"));
         }
         self.passed("package", "the checksum matches")
     }

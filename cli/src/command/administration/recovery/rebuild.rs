@@ -77,11 +77,8 @@ pub async fn run(app: &App, args: &RebuildArgs) -> Result<()> {
 async fn restore_nodes(app: &App, waits: bool) -> Result<()> {
     let (mut operations, mut outcome) = (Vec::new(), Ok(()));
     for node in app.api.nodes().await?.into_iter().filter(|node| node.liveness() == Liveness::Ready) {
-        match app
-            .api
-            .restore_node(RestoreNodeRequest { node: node.id, if_needed: true, ..Default::default() })
-            .await
-        {
+        let request = RestoreNodeRequest { node: node.id, if_needed: true, ..Default::default() };
+        match app.api.restore_node(request).await {
             Ok(operation) => operations.extend(Some(operation).filter(|one| waits && !one.id.is_empty())),
             Err(failure) => outcome = outcome.and(Err(failure)),
         }

@@ -14,65 +14,35 @@ use tokio::sync::{mpsc, oneshot};
 
 const PIECE: usize = skein_proto::STDIN_PIECE;
 
-pub(super) struct StdioPipes {
-    pub(super) out: OutputWriters,
-    pub(super) input: StdinReader,
+/// Returns the chunks of standard input.
+pub(super) fn read_stdin() -> mpsc::Receiver<Bytes> {
+    let (sender, pieces) = mpsc::channel(1);
+    thread::spawn(move || {
+        let mut piece = vec![0; PIECE];
+        loop {
+            match io::stdin().read(&mut piece) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Ok(0) | Err(_) => return,
+                Ok(size) => {
+                    let bytes = piece.get(..size).unwrap_or_default();
+                    if sender.blocking_send(Bytes::copy_from_slice(bytes)).is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+    });
+    pieces
 }
 
-/// Chunks of standard input.
-pub(super) struct StdinReader(Option<mpsc::Receiver<Bytes>>);
-
-/// Standard output and standard error.
-pub(super) struct OutputWriters {
-    stdout: ThreadedWriter,
-    stderr: ThreadedWriter,
-}
-
-struct ThreadedWriter {
+pub(super) struct ThreadedWriter {
     pieces: mpsc::Sender<Bytes>,
     /// Receives the result of the thread, until it has been taken.
     ended: Option<oneshot::Receiver<io::Result<()>>>,
 }
 
-impl StdioPipes {
-    pub(super) fn open(interactive: bool) -> Self {
-        let out = OutputWriters {
-            stdout: ThreadedWriter::start(io::stdout()),
-            stderr: ThreadedWriter::start(io::stderr()),
-        };
-        Self { out, input: if interactive { StdinReader::start() } else { StdinReader(None) } }
-    }
-}
-
-impl StdinReader {
-    fn start() -> Self {
-        let (sender, pieces) = mpsc::channel(1);
-        thread::spawn(move || {
-            let mut piece = vec![0; PIECE];
-            loop {
-                match io::stdin().read(&mut piece) {
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Ok(0) | Err(_) => return,
-                    Ok(size) => {
-                        let bytes = piece.get(..size).unwrap_or_default();
-                        if sender.blocking_send(Bytes::copy_from_slice(bytes)).is_err() {
-                            return;
-                        }
-                    }
-                }
-            }
-        });
-        Self(Some(pieces))
-    }
-
-    /// Returns the next chunk, or `None` at the end of the input.
-    pub(super) async fn next(&mut self) -> Option<Bytes> {
-        self.0.as_mut()?.recv().await
-    }
-}
-
 impl ThreadedWriter {
-    fn start(mut to: impl Write + Send + 'static) -> Self {
+    pub(super) fn start(mut to: impl Write + Send + 'static) -> Self {
         let (pieces, mut waiting) = mpsc::channel::<Bytes>(1);
         let (sender, ended) = oneshot::channel();
         thread::spawn(move || {
@@ -90,14 +60,15 @@ impl ThreadedWriter {
         Self { pieces, ended: Some(ended) }
     }
 
-    async fn write(&mut self, piece: Bytes) -> io::Result<()> {
+    pub(super) async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         if self.pieces.send(piece).await.is_ok() {
             return Ok(());
         }
         self.result().await.and(Err(io::ErrorKind::BrokenPipe.into()))
     }
 
-    async fn finish(&mut self) -> io::Result<()> {
+    /// Returns once everything has been written.
+    pub(super) async fn finish(&mut self) -> io::Result<()> {
         // Dropping the last sender makes the thread flush its queue and exit.
         self.pieces = mpsc::channel(1).0;
         self.result().await
@@ -109,21 +80,5 @@ impl ThreadedWriter {
             Some(ended) => ended.await.unwrap_or(Ok(())),
             None => Ok(()),
         }
-    }
-}
-
-impl OutputWriters {
-    pub(super) async fn stdout(&mut self, piece: Bytes) -> io::Result<()> {
-        self.stdout.write(piece).await
-    }
-
-    pub(super) async fn stderr(&mut self, piece: Bytes) -> io::Result<()> {
-        self.stderr.write(piece).await
-    }
-
-    /// Returns once everything has been written.
-    pub(super) async fn finish(&mut self) -> io::Result<()> {
-        let (out, err) = (self.stdout.finish().await, self.stderr.finish().await);
-        out.and(err)
     }
 }

@@ -23,11 +23,6 @@ use crate::{
     masters::{RequestRetry, RetrySafety},
 };
 
-enum StreamEnd {
-    Complete,
-    Failed(Status),
-}
-
 pub struct LogStreamReader<'a> {
     app: &'a App,
     args: &'a LogOptions,
@@ -115,14 +110,14 @@ impl<'a> LogStreamReader<'a> {
                 Ok((address, channel)) => {
                     let end = match api::instances(channel).stream_logs(self.next_request()).await {
                         Ok(response) => self.read(response.into_inner()).await?,
-                        Err(status) => StreamEnd::Failed(status),
+                        Err(status) => Some(status),
                     };
                     let status = match end {
                         // The result is that of the containers, even if lines are missing.
-                        StreamEnd::Complete if self.last.is_some() => return Ok(()),
-                        StreamEnd::Complete => return self.finish(),
-                        StreamEnd::Failed(status) if is_transient(status.code()) => status,
-                        StreamEnd::Failed(status) => return Err(status.into()),
+                        None if self.last.is_some() => return Ok(()),
+                        None => return self.finish(),
+                        Some(status) if is_transient(status.code()) => status,
+                        Some(status) => return Err(status.into()),
                     };
                     masters.fail_over();
                     FailedMasterAttempt { address, reason: status.message().to_owned().into() }
@@ -146,10 +141,11 @@ impl<'a> LogStreamReader<'a> {
         StreamLogsRequest { resume: Some(progress), ..self.request.clone() }
     }
 
-    async fn read(&mut self, mut stream: Streaming<StreamLogsResponse>) -> Result<StreamEnd> {
+    /// Returns why the stream broke; `None` = it is complete.
+    async fn read(&mut self, mut stream: Streaming<StreamLogsResponse>) -> Result<Option<Status>> {
         loop {
             if self.has_read_last() {
-                return Ok(StreamEnd::Complete);
+                return Ok(None);
             }
             let next = tokio::select! {
                 biased;
@@ -162,17 +158,13 @@ impl<'a> LogStreamReader<'a> {
             let message = match next {
                 Ok(Some(message)) => message,
                 Ok(None) => break,
-                Err(status) => return Ok(StreamEnd::Failed(status)),
+                Err(status) => return Ok(Some(status)),
             };
             self.retry = None;
             self.handle(message)?;
         }
-        if !self.cursors.is_empty() {
-            return Ok(StreamEnd::Failed(Status::unavailable(
-                "the stream closed before the end of the logs",
-            )));
-        }
-        Ok(StreamEnd::Complete)
+        Ok((!self.cursors.is_empty())
+            .then(|| Status::unavailable("the stream closed before the end of the logs")))
     }
 
     fn handle(&mut self, mut message: StreamLogsResponse) -> Result<()> {

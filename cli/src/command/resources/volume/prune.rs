@@ -64,15 +64,9 @@ pub(super) async fn run(app: &App, args: PruneArgs) -> Result<()> {
     // A node that is down must not keep the others from being pruned.
     let mut result = Ok(());
     for (node, (volume, _)) in found {
-        match app
-            .api
-            .remove_volume(RemoveVolumeRequest {
-                node: node.to_owned(),
-                name: volume.to_owned(),
-                ..Default::default()
-            })
-            .await
-        {
+        let request =
+            RemoveVolumeRequest { node: node.to_owned(), name: volume.to_owned(), ..Default::default() };
+        match app.api.remove_volume(request).await {
             Ok(_) => app.report(&format!("{volume} removed from {node}\n"))?,
             Err(failure) => result = result.and(Err(failure)),
         }

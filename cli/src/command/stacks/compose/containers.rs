@@ -133,8 +133,8 @@ pub async fn running(
     key: &String,
     index: Option<u32>,
 ) -> Result<Vec<Instance>> {
-    let mut found = running_in(app, project, slice::from_ref(key)).await?;
-    found.retain(|one| index.is_none_or(|index| one.slot == index));
+    let mut found = all_of(app, project, slice::from_ref(key)).await?;
+    found.retain(|one| ps::is_up(one) && index.is_none_or(|index| one.slot == index));
     if found.is_empty() {
         return Err(not_running(key, index));
     }
@@ -144,10 +144,6 @@ pub async fn running(
 pub fn not_running(key: &str, index: Option<u32>) -> Failure {
     let replica = index.map(|index| format!("replica {index} of ")).unwrap_or_default();
     failed!("{replica}{key} is not running\nnext: skein compose ps -a {key}")
-}
-
-async fn running_in(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>> {
-    Ok(all_of(app, project, keys).await?.into_iter().filter(ps::is_up).collect())
 }
 
 pub async fn all_of(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>> {
@@ -286,7 +282,7 @@ pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<()> {
 
 pub async fn top(app: &App, project: &Project, args: &TopArgs) -> Result<()> {
     let mut lines = Vec::new();
-    for one in running_in(app, project, &args.names).await? {
+    for one in all_of(app, project, &args.names).await?.into_iter().filter(ps::is_up) {
         let stream = ContainerStream::open(app, &one.id, ConnectTo::Processes(v1::ProcessList {})).await;
         let mut table = Vec::new();
         stream?.copy_both_ways(empty(), &mut table).await?;
@@ -294,12 +290,8 @@ pub async fn top(app: &App, project: &Project, args: &TopArgs) -> Result<()> {
         if lines.is_empty() {
             lines.extend(table.lines().next().map(|titles| format!("SERVICE\t#\t{titles}")));
         }
-        lines.extend(
-            table
-                .lines()
-                .skip(1)
-                .map(|row| format!("{}\t{}\t{row}", project.key(&one.service_name), one.slot)),
-        );
+        let key = project.key(&one.service_name);
+        lines.extend(table.lines().skip(1).map(|row| format!("{key}\t{}\t{row}", one.slot)));
     }
     Ok(app.terminal.print(&format::align(&lines.join("\n")))?)
 }

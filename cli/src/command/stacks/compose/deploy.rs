@@ -284,12 +284,8 @@ pub async fn to_stop(app: &App, stack: &Stack, known: &[Service], args: &DeployA
             before.zip(after).is_some_and(|(before, after)| before.can_reuse_instances(&after))
         });
     }
-    Ok(stack
-        .services
-        .iter()
-        .map(|one| one.spec.name.clone())
-        .filter(|name| !kept.contains(&name.as_str()))
-        .collect())
+    let names = stack.services.iter().map(|one| one.spec.name.clone());
+    Ok(names.filter(|name| !kept.contains(&name.as_str())).collect())
 }
 
 /// The running services that have `restart: true` for one of the `renewed` ones, which [`to_stop`] has returned.

@@ -36,11 +36,8 @@ pub async fn run(app: &App, project: &Project, LogsArgs { names, index, options 
     match (index, names.as_slice()) {
         (None, _) => show(app, project, &names, &options).await,
         (Some(index), [key]) => {
-            logs::run(
-                app,
-                logs::LogsArgs { target: format!("{}.{index}", project.service_name(key)), options },
-            )
-            .await
+            let target = format!("{}.{index}", project.service_name(key));
+            logs::run(app, logs::LogsArgs { target, options }).await
         }
         (Some(_), _) => Err(usage!("--index requires exactly one service")),
     }
