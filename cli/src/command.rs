@@ -120,9 +120,6 @@ pub enum Command {
 }
 
 /// Runs a command that needs the cluster.
-///
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: Command) -> Result<()> {
     match command {
         Command::Apply(args) => {

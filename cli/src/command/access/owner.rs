@@ -89,8 +89,6 @@ impl From<KindArg> for NameKind {
     }
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: OwnerCommand) -> Result<()> {
     match command {
         OwnerCommand::Ls { kind, stack } => {

@@ -54,8 +54,6 @@ pub struct CreateArgs {
     pub valid_for: Option<Duration>,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: TokenCommand) -> Result<()> {
     match command {
         TokenCommand::Ls { user } => {

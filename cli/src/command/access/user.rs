@@ -132,8 +132,6 @@ impl From<PrivilegeArg> for v1::Privilege {
     }
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: UserSubcommand) -> Result<()> {
     match command {
         UserSubcommand::Ls => app.print_list(&app.api.users().await?),

@@ -79,8 +79,6 @@ pub struct VerifyArgs {
     pub cluster_key_file: Option<PathBuf>,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Enable(args) => Box::pin(schedule::enable(app, args)).await,

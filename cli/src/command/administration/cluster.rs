@@ -97,8 +97,6 @@ Examples:
     EntryPoint(entry_point::EntryPointCommand),
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: ClusterCommand) -> Result<()> {
     match command {
         // It has already run, because it does not need a master.

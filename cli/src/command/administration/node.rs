@@ -168,8 +168,6 @@ fn parse_label(text: &str) -> Result<(String, Option<String>), String> {
     if label.0.is_empty() { Err("the key is missing".to_owned()) } else { Ok(label) }
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: NodeCommand) -> Result<()> {
     match command {
         NodeCommand::Ls { watch } => {

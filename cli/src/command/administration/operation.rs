@@ -26,8 +26,6 @@ pub enum OperationSubcommand {
     },
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: OperationSubcommand) -> Result<()> {
     match command {
         OperationSubcommand::Ls => app.print_list(&app.api.operations().await?),

@@ -139,8 +139,6 @@ fn scale(text: &str) -> Result<(String, u32), String> {
     read.ok_or_else(|| format!("expected SERVICE=REPLICAS, got {text:?}"))
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: PoolCommand) -> Result<()> {
     match command {
         PoolCommand::Apply { file, dry_run } => apply(app, &file, dry_run).await,

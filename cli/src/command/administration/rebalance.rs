@@ -52,8 +52,6 @@ pub struct RebalanceArgs {
     pub wait: WaitArgs,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: RebalanceArgs) -> Result<()> {
     if args.stop {
         let stopped = app.api.stop_rebalance().await?;

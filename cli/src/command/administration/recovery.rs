@@ -49,8 +49,6 @@ Examples:
     Rebuild(rebuild::RebuildArgs),
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: RecoverySubcommand) -> Result<()> {
     match command {
         RecoverySubcommand::Ls => list(app).await,

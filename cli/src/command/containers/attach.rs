@@ -30,8 +30,6 @@ pub struct AttachArgs {
     pub no_stdin: bool,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: AttachArgs) -> Result<()> {
     let to = ConnectTo::MainProcess(v1::MainProcess::default());
     let ContainerStream { started, requests, answers } = ContainerStream::open(app, &args.target, to).await?;

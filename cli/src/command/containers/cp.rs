@@ -83,8 +83,6 @@ impl<'a> CopyLocation<'a> {
     }
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: CpArgs) -> Result<()> {
     match (CopyLocation::parse(&args.source), CopyLocation::parse(&args.destination)) {
         (CopyLocation::Container { .. }, CopyLocation::Container { .. }) => {

@@ -77,8 +77,6 @@ pub struct ProcessArgs {
     pub env: Vec<String>,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: ExecArgs) -> Result<()> {
     let start = start(app, &args)?;
     let (requests, answers) = connect(app, start).await?;

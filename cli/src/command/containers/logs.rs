@@ -116,8 +116,6 @@ fn parse_tail(text: &str) -> Result<u32, ParseIntError> {
     if text == "all" { Ok(u32::MAX) } else { text.parse() }
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: LogsArgs) -> Result<()> {
     let LogsArgs { mut target, options } = args;
     let service = app.api.service(&target).await;

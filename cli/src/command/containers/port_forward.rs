@@ -70,8 +70,6 @@ impl FromStr for PortPair {
     }
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: PortForwardArgs) -> Result<()> {
     // Report an unknown name immediately instead of on the first connection.
     logs::find(app, &args.target, false).await?;

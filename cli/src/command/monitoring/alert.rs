@@ -134,8 +134,6 @@ Examples:
     },
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: AlertCommand) -> Result<()> {
     match command {
         AlertCommand::Ls { matchers, firing } => {

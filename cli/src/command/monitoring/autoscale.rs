@@ -71,8 +71,6 @@ pub struct StatusArgs {
     repeat: super::top::RefreshArgs,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: AutoscaleCommand) -> Result<()> {
     match command {
         AutoscaleCommand::Status(args) => status(app, &args).await,

@@ -48,8 +48,6 @@ pub struct BalanceArgs {
     repeat: super::top::RefreshArgs,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: BalanceArgs) -> Result<()> {
     let fetch = || app.api.balance(&args.service, duration_to_wire(args.window), args.by_node);
     if app.is_json_or_yaml() && !args.repeat.watch {

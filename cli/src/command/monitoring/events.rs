@@ -39,8 +39,6 @@ pub struct ClusterEventsArgs {
     pub tail: usize,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: ClusterEventsArgs) -> Result<()> {
     if !args.watch {
         return app.print_list(&past_events(app, &args).await?);

@@ -37,8 +37,6 @@ pub struct ExplainInstanceArgs {
     nodes: u32,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: ExplainCommand) -> Result<()> {
     let args = match command {
         ExplainCommand::Instance(args) => args,

@@ -86,8 +86,6 @@ impl QueryTime {
     }
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: MetricsCommand) -> Result<()> {
     match command {
         MetricsCommand::Query(args) => query(app, &args).await,

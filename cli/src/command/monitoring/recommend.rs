@@ -26,8 +26,6 @@ pub struct RecommendArgs {
 
 struct SizeRow(SizeRecommendation);
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: RecommendArgs) -> Result<()> {
     let stack = args.stack.unwrap_or_default();
     let found = app.api.recommendations(&stack).await?;

@@ -89,8 +89,6 @@ pub struct RefreshArgs {
     pub interval: Duration,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: TopArgs) -> Result<()> {
     match args.what {
         Some(TopCommand::Nodes { repeat }) => list(app, &repeat, || node::fetch(app)).await,

@@ -51,8 +51,6 @@ Examples:
     },
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: CertificateCommand) -> Result<()> {
     match command {
         CertificateCommand::Ls { host, watch } => {

@@ -65,8 +65,6 @@ Examples:
     },
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Ls => {

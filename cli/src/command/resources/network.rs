@@ -52,8 +52,6 @@ pub struct CreateArgs {
     _driver: Option<String>,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: NetworkCommand) -> Result<()> {
     match command {
         NetworkCommand::Ls => {

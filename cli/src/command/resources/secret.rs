@@ -51,8 +51,6 @@ Examples:
     },
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: SecretCommand) -> Result<()> {
     match command {
         SecretCommand::Ls => app.print_list(&app.api.secrets().await?),

@@ -169,8 +169,6 @@ pub struct BackupsArgs {
     pub all: bool,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: VolumeSubcommand) -> Result<()> {
     match command {
         VolumeSubcommand::Ls { node } => list(app, node.as_deref()).await,

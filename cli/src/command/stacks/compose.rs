@@ -225,8 +225,6 @@ async fn cp(
     Box::pin(containers::cp(app, &project, args)).await
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: ComposeArgs) -> Result<()> {
     let ComposeArgs { project: selection, command, dry_run, version, parallel, .. } = args;
     app.parallel_builds.set(parallel);

@@ -125,8 +125,6 @@ pub struct StackListingArgs {
     pub watch: bool,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: StackCommand) -> Result<()> {
     match command {
         StackCommand::Deploy { compose_file, name, options, ignored } => {

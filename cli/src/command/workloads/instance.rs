@@ -77,8 +77,6 @@ pub enum InstanceCommand {
     },
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: InstanceCommand) -> Result<()> {
     match command {
         InstanceCommand::Ls { node, service, watch } => {

@@ -85,8 +85,6 @@ Examples:
     },
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: JobCommand) -> Result<()> {
     match command {
         JobCommand::Ls { watch } => live::list(app, watch, RefreshTrigger::Services, || list(app)).await,

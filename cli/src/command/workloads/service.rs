@@ -160,8 +160,6 @@ pub fn parse_scale(text: &str) -> Result<(String, u32), String> {
     }
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, command: ServiceCommand) -> Result<()> {
     match command {
         ServiceCommand::Ls { label, runs, watch } => {

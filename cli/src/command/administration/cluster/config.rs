@@ -223,8 +223,6 @@ fn reflect(config: Option<&ClusterConfig>) -> Result<DynamicMessage> {
     json::dynamic("ClusterConfig", &bytes).ok_or_else(|| failed!("failed to read the settings"))
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<()> {
     let known = app.api.cluster_config().await?;
     if args.set.is_empty() && args.unset.is_empty() {

@@ -15,8 +15,6 @@ const SHORT: usize = 12;
 /// Longer than any unlock key.
 const MAX_KEY_BYTES: u64 = 4096;
 
-/// # Errors
-/// When the command fails.
 pub async fn rotate(app: &App) -> Result<()> {
     app.on_interrupt("the key rotation may still complete; check skein events".to_owned());
     let replaced = app.api.replace_cluster_key().await?;
@@ -47,8 +45,6 @@ fn rotation_summary(replaced: &ReplaceClusterKeyResponse) -> String {
     text
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn lock(app: &App, off: bool) -> Result<()> {
     let unlock_key = app.api.lock_masters(off).await?;
     if off {
@@ -59,8 +55,6 @@ pub async fn lock(app: &App, off: bool) -> Result<()> {
     Ok(app.terminal.print_line(&unlock_key)?)
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn unlock(app: &App) -> Result<()> {
     let typed = read_secret_input(app, Path::new("-"), "the unlock key", MAX_KEY_BYTES).await?;
     let unlock_key = String::from_utf8_lossy(&typed).trim().to_owned();

@@ -25,8 +25,6 @@ pub struct SecureArgs {
     pub force: bool,
 }
 
-/// # Errors
-/// When the command fails.
 pub async fn run(app: &App, args: &SecureArgs) -> Result<()> {
     if args.finish {
         app.api.require_tls(args.force).await?;
