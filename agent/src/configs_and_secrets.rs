@@ -218,10 +218,7 @@ impl MountedFiles {
         let shared = self.shared.clone();
         drop(task::spawn_blocking(move || {
             if let Err(error) = shared.remove_others(&homes) {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "failed to remove unused configs and secrets"
-                );
+                tracing::warn!(%error, "failed to remove unused configs and secrets");
             }
         }));
     }

@@ -218,11 +218,7 @@ impl Credentials {
         (self.refusal, self.tried_other) = (None, false);
         let kept = self.promote().and_then(|()| self.update_membership(masters, pin));
         if let Err(error) = kept {
-            let error = &error as &dyn std::error::Error;
-            tracing::warn!(
-                error,
-                "failed to save the node key or the masters' addresses; continuing with both keys"
-            );
+            tracing::warn!(%error, "failed to save the node key or the masters' addresses; continuing with both keys");
         }
     }
 

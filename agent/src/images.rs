@@ -154,11 +154,7 @@ impl ImageCleaner {
             match self.runtime.delete_image(&image).await {
                 Ok(()) => tracing::info!(image, disk_used_percent = used, "removed an unused image"),
                 // A container started using the image after it was listed.
-                Err(error) => tracing::debug!(
-                    image,
-                    error = &error as &dyn std::error::Error,
-                    "failed to remove an image"
-                ),
+                Err(error) => tracing::debug!(image, %error, "failed to remove an image"),
             }
         }
         Ok(())
@@ -177,8 +173,7 @@ impl ImageCleaner {
         match written.await {
             Ok(()) => self.written = pulled,
             Err(error) => {
-                let error = &error as &dyn std::error::Error;
-                tracing::debug!(error, "failed to save the list of pulled images; retrying");
+                tracing::debug!(%error, "failed to save the list of pulled images; retrying");
             }
         }
     }

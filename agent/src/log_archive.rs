@@ -11,7 +11,6 @@ mod search;
 
 use std::{
     collections::BTreeSet,
-    error::Error,
     fs::{self, File},
     io::{self, Write as _},
     path::{Path, PathBuf},
@@ -132,7 +131,7 @@ impl LogArchive {
         });
         if let Err(error) = saving.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             let LogOrigin { service, instance, attempt, .. } = origin.clone();
-            tracing::warn!(service, %instance, attempt, error = &error as &dyn Error, "failed to archive a container's log");
+            tracing::warn!(service, %instance, attempt, %error, "failed to archive a container's log");
             let marking = self.blocking(move |archive| archive.mark_missing(origin, times));
             let _disk_is_broken = timeout(MARK_LIMIT, marking).await;
         }
@@ -236,10 +235,7 @@ impl LogArchive {
                 Err(_) if was_failing => {}
                 Err(error) => {
                     was_failing = true;
-                    tracing::warn!(
-                        error = &error as &dyn Error,
-                        "failed to maintain the log archive; retrying"
-                    );
+                    tracing::warn!(%error, "failed to maintain the log archive; retrying");
                 }
             }
             tokio::select! {

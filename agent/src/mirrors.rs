@@ -56,10 +56,7 @@ impl MirrorRelay {
             while assigned.changed().await.is_ok() {
                 let (all, node) = (assigned.borrow_and_update().clone(), self.node);
                 if let Ok(Err(error)) = spawn_blocking(move || write_specs(node, &all)).await {
-                    tracing::warn!(
-                        error = &error as &dyn Error,
-                        "failed to assign a replicated volume to this node"
-                    );
+                    tracing::warn!(%error, "failed to assign a replicated volume to this node");
                     sleep(RETRY_AFTER).await;
                 }
             }
@@ -67,7 +64,7 @@ impl MirrorRelay {
         let serving = async {
             loop {
                 let Err(error) = self.serve().await;
-                tracing::warn!(error = &error as &dyn Error, "failed to serve the storage helper");
+                tracing::warn!(%error, "failed to serve the storage helper");
                 sleep(RETRY_AFTER).await;
             }
         };

@@ -248,10 +248,7 @@ impl UsageSampler {
                 return reading;
             }
             Ok(Err(error)) => {
-                tracing::error!(
-                    error = &error as &dyn std::error::Error,
-                    "failed to measure the machine's resource usage; no longer reporting usage"
-                );
+                tracing::error!(%error, "failed to measure the machine's resource usage; no longer reporting usage");
             }
             Err(_) => self.host = HostSamplerState::Sampling(sampling),
         }

@@ -3,7 +3,7 @@
 //! Invariant: a connection carries one request and lasts a few seconds at most, so idle clients cannot block a check.
 //! The socket stays open while the agent restarts, so an upgrade refuses no check.
 
-use std::{convert::Infallible, error::Error, future::ready, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::ready, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use hyper::{
     Method, Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn,
@@ -40,7 +40,7 @@ pub(super) async fn serve(
             None => return,
             Some(Ok(listener)) => break listener,
             Some(Err(error)) if !std::mem::replace(&mut is_logged, true) => {
-                tracing::warn!(error = &error as &dyn Error, "failed to listen on health-address; retrying");
+                tracing::warn!(%error, "failed to listen on health-address; retrying");
             }
             Some(Err(_)) => sleep(RETRY_AFTER).await,
         }

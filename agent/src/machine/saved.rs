@@ -3,7 +3,6 @@
 //! Invariant: a saved order never causes a reboot.
 
 use std::{
-    error::Error,
     fs,
     path::{Path, PathBuf},
 };
@@ -74,11 +73,7 @@ impl SavedMachine {
             let writing =
                 blocking(move || durable_file::replace(&directory, FILE, &serde_json::to_vec(&file)?));
             if let Err(error) = writing.await {
-                tracing::warn!(
-                    file = FILE,
-                    error = &error as &dyn Error,
-                    "failed to save the machine's state"
-                );
+                tracing::warn!(file = FILE, %error, "failed to save the machine's state");
             }
         }
     }

@@ -8,7 +8,7 @@
 //! closes before all of them are gone, the next Hello lists the rest. Volumes are kept, and the session accepts no
 //! assignments in the meantime, because a replacement would write to the volumes of a running container.
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use skein_common::{ClusterId, NodeId, service::DEFAULT_STOP_GRACE};
@@ -22,7 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 pub(super) async fn remove(runtime: Arc<dyn ContainerRuntime>, cluster: ClusterId, nodes: Vec<NodeId>) {
     for node in nodes {
         while let Err(error) = remove_of(&*runtime, Owner { cluster, node }).await {
-            tracing::warn!(%node, error = &error as &dyn Error, "failed to stop a previous node's containers; retrying");
+            tracing::warn!(%node, %error, "failed to stop a previous node's containers; retrying");
             sleep(RETRY_AFTER).await;
         }
     }
@@ -37,7 +37,7 @@ async fn remove_of(runtime: &dyn ContainerRuntime, owner: Owner) -> Result<(), R
         match runtime.remove(id).await {
             Ok(()) => tracing::info!(%node, ?id, "removed a container left by a previous node identity"),
             Err(error) => {
-                tracing::warn!(%node, ?id, error = &error as &dyn Error, "failed to remove a stopped container");
+                tracing::warn!(%node, ?id, %error, "failed to remove a stopped container");
             }
         }
     }

@@ -4,7 +4,6 @@
 //! is durable.
 
 use std::{
-    error::Error,
     fs,
     path::PathBuf,
     sync::{
@@ -67,7 +66,7 @@ impl SeenRevision {
                 Ok(()) => saved.store(revision, Relaxed),
                 // The checkpoint's writer reports a failing disk.
                 Err(error) => {
-                    tracing::debug!(error = &error as &dyn Error, "failed to save the masters' revision");
+                    tracing::debug!(%error, "failed to save the masters' revision");
                 }
             }
         });

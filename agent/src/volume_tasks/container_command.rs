@@ -151,8 +151,7 @@ pub(super) fn terminate_on_drop(node: &VolumeTaskContext, exec: &str) -> OnDrop 
     let (runtime, exec) = (Arc::clone(&node.runtime), exec.to_owned());
     OnDrop::new(&node.tracker, async move {
         if let Err(error) = runtime.end_exec(&exec).await {
-            let error = &error as &dyn std::error::Error;
-            tracing::info!(error, "a backup command was abandoned; it may still be running in its container");
+            tracing::info!(%error, "a backup command was abandoned; it may still be running in its container");
         }
     })
 }

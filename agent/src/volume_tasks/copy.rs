@@ -173,8 +173,7 @@ async fn discard(runtime: Arc<dyn ContainerRuntime>, volume: NewVolume) {
     let Err(reason) = removed else { return };
     tracing::warn!(volume = name, reason, "an incomplete copy left its target volume behind");
     if let Err(error) = blocking(move || remove(&unfinished)).await {
-        let error = &error as &dyn std::error::Error;
-        tracing::warn!(volume = name, error, "failed to remove an incomplete copy's temporary directory");
+        tracing::warn!(volume = name, %error, "failed to remove an incomplete copy's temporary directory");
     }
 }
 

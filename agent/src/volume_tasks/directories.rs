@@ -20,7 +20,6 @@ pub(super) fn remove(directory: &Path) -> io::Result<()> {
 pub(super) async fn discard(staging: PathBuf) {
     let directory = staging.display().to_string();
     if let Err(error) = blocking(move || remove(&staging)).await {
-        let error = &error as &dyn std::error::Error;
-        tracing::warn!(directory, error, "failed to remove an incomplete restore's temporary directory");
+        tracing::warn!(directory, %error, "failed to remove an incomplete restore's temporary directory");
     }
 }

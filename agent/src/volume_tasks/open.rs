@@ -30,7 +30,7 @@ pub(super) async fn open(node: &VolumeTaskContext, repository: RepositoryConfig)
             blocking(move || durable_file::replace(&directory, FILE, identity.as_bytes())).await
     {
         // A full disk must not prevent a backup.
-        tracing::warn!(error = &error as &dyn std::error::Error, "failed to record the backup repository");
+        tracing::warn!(%error, "failed to record the backup repository");
     }
     Ok(())
 }

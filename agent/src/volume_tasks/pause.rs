@@ -101,8 +101,7 @@ impl PausedContainers {
         }
         self.ids.send_if_modified(|ids| ids.remove(container));
         if let Err(error) = self.save().await {
-            let error = &error as &dyn std::error::Error;
-            tracing::debug!(container, error, "failed to update the list of paused containers");
+            tracing::debug!(container, %error, "failed to update the list of paused containers");
         }
     }
 

@@ -118,9 +118,8 @@ impl CheckpointWriter {
             }
             Err(error) => {
                 if !std::mem::replace(&mut self.failing, true) {
-                    let error = &error as &dyn std::error::Error;
                     tracing::error!(
-                        error,
+                        %error,
                         "failed to save the checkpoint; if the agent restarts, it can recover state only from the container engine"
                     );
                 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an update is idempotent, so a restarted agent repeats it for each container.
 
-use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -34,11 +34,7 @@ async fn follow(runtime: &dyn ContainerRuntime, mut running: watch::Receiver<Arc
                 && let Err(error) = runtime.update_resources(container, assignment).await
                 && !matches!(error, RuntimeError::NotFound(_))
             {
-                tracing::warn!(
-                    container,
-                    error = &error as &dyn Error,
-                    "cannot resize the container; retrying"
-                );
+                tracing::warn!(container, %error, "cannot resize the container; retrying");
                 has_failed = true;
                 continue;
             }

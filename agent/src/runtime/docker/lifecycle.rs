@@ -34,11 +34,7 @@ impl DockerRuntime {
             && !self.runs.contains(id)
             && let Err(left) = self.remove_container(id).await
         {
-            tracing::warn!(
-                container = id,
-                error = &left as &dyn std::error::Error,
-                "failed to remove a container that could not start"
-            );
+            tracing::warn!(container = id, error = %left, "failed to remove a container that could not start");
         }
         Err(error)
     }

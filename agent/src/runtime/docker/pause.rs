@@ -186,8 +186,7 @@ async fn resume(connection: &EngineConnection, container: &str) -> Result<(), Ca
 async fn set_frozen(container: &str, is_frozen: bool) {
     let id = container.to_owned();
     if let Ok(Err(error)) = task::spawn_blocking(move || Freezer::of(&id)?.set_frozen(is_frozen)).await {
-        let error = &error as &dyn std::error::Error;
-        tracing::warn!(container, error, "failed to write to the container's cgroup freezer");
+        tracing::warn!(container, %error, "failed to write to the container's cgroup freezer");
     }
 }
 
