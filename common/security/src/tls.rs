@@ -70,7 +70,7 @@ impl ApiServer {
     pub fn with_certificate(IssuedCertificate { chain, key }: IssuedCertificate) -> Result<Self, Error> {
         let builder =
             || ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let any_key = Arc::new(AnyKeyVerifier(provider()));
+        let any_key = Arc::new(AnyKeyVerifier { provider: provider() });
         let mut nodes = builder()?
             .with_client_cert_verifier(any_key)
             .with_single_cert(chain.clone(), key.clone_key().into())?;
@@ -185,7 +185,7 @@ pub fn server_name(is_node: bool) -> ServerName<'static> {
     ServerName::try_from(name).unwrap_or_else(|_| unreachable!("{name} is a host name"))
 }
 
-/// Implements the parts of a verifier that check signatures with the provider in `$provider`.
+/// Implements the parts of a verifier that check signatures with `self.provider`.
 macro_rules! check_signatures {
     () => {
         fn verify_tls12_signature(
@@ -198,7 +198,7 @@ macro_rules! check_signatures {
                 message,
                 certificate,
                 signed,
-                &self.provider().signature_verification_algorithms,
+                &self.provider.signature_verification_algorithms,
             )
         }
 
@@ -212,12 +212,12 @@ macro_rules! check_signatures {
                 message,
                 certificate,
                 signed,
-                &self.provider().signature_verification_algorithms,
+                &self.provider.signature_verification_algorithms,
             )
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.provider().signature_verification_algorithms.supported_schemes()
+            self.provider.signature_verification_algorithms.supported_schemes()
         }
     };
 }
@@ -225,12 +225,8 @@ macro_rules! check_signatures {
 /// Accepts any client certificate. The handshake signature proves that the client holds the key; whether the key is
 /// known is checked on each call.
 #[derive(Debug)]
-struct AnyKeyVerifier(Arc<CryptoProvider>);
-
-impl AnyKeyVerifier {
-    const fn provider(&self) -> &Arc<CryptoProvider> {
-        &self.0
-    }
+struct AnyKeyVerifier {
+    provider: Arc<CryptoProvider>,
 }
 
 impl ClientCertVerifier for AnyKeyVerifier {
@@ -262,10 +258,6 @@ struct SameKeyVerifier {
 }
 
 impl SameKeyVerifier {
-    const fn provider(&self) -> &Arc<CryptoProvider> {
-        &self.provider
-    }
-
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         if key_digest(certificate) == Some(self.digest) {
             Ok(())
@@ -314,12 +306,6 @@ struct PinnedCaVerifier {
     pin: Digest,
     successor: SuccessorPin,
     provider: Arc<CryptoProvider>,
-}
-
-impl PinnedCaVerifier {
-    const fn provider(&self) -> &Arc<CryptoProvider> {
-        &self.provider
-    }
 }
 
 impl PinnedCaVerifier {

@@ -383,10 +383,10 @@ fn check_container(container: &ContainerSpec, found: &mut Violations) {
     let text = "a command is required; use `disabled` to turn off the image's health check";
     match container.healthcheck.as_deref().map(|check| &check.test) {
         Some(HealthTest::Exec(words)) => {
-            found.add_if(words.is_empty(), "spec.container.healthcheck.exec", text)
+            found.add_if(words.is_empty(), "spec.container.healthcheck.exec", text);
         }
         Some(HealthTest::Shell(line)) => {
-            found.add_if(line.is_empty(), "spec.container.healthcheck.shell", text)
+            found.add_if(line.is_empty(), "spec.container.healthcheck.shell", text);
         }
         _ => {}
     }
