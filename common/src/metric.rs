@@ -13,7 +13,7 @@ pub mod usage;
 
 use std::{fmt, sync::Arc};
 
-pub use self::selector::{LabelMatcher, MatchOp, NAME_LABEL, ParseSelectorError, SeriesSelector};
+pub use self::selector::{LabelMatcher, MatchOp, NAME_LABEL, ParseSelectorError, SeriesSelector, unquote};
 
 /// Sorted label names and values. Clones share them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

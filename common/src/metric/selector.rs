@@ -160,6 +160,28 @@ impl FromStr for SeriesSelector {
     }
 }
 
+/// Reads the string whose opening quote starts `text`. Returns its value and its length in `text`, or `None` if it is
+/// unterminated.
+#[must_use]
+pub fn unquote(text: &str) -> Option<(String, usize)> {
+    let mut letters = text.char_indices();
+    let (_, quote) = letters.next()?;
+    let mut value = String::new();
+    loop {
+        match letters.next()? {
+            (at, letter) if letter == quote => return Some((value, at + 1)),
+            (_, '\\') => match letters.next()?.1 {
+                'n' => value.push('\n'),
+                't' => value.push('\t'),
+                letter @ ('\\' | '"' | '\'') => value.push(letter),
+                // Patterns often contain escapes such as `\d`. They are passed on unchanged.
+                letter => value.extend(['\\', letter]),
+            },
+            (_, letter) => value.push(letter),
+        }
+    }
+}
+
 /// A position in the text.
 struct SelectorParser<'a> {
     text: &'a str,
@@ -235,30 +257,12 @@ impl<'a> SelectorParser<'a> {
     }
 
     fn quoted(&mut self) -> Result<String, ParseSelectorError> {
-        let mut letters = self.rest().char_indices();
-        let quote = match letters.next() {
-            Some((_, quote @ ('"' | '\''))) => quote,
-            _ => return Err(self.error("expected a quoted value")),
-        };
-        let mut value = String::new();
-        while let Some((at, letter)) = letters.next() {
-            match letter {
-                letter if letter == quote => {
-                    self.at += at + 1;
-                    return Ok(value);
-                }
-                '\\' => match letters.next() {
-                    Some((_, 'n')) => value.push('\n'),
-                    Some((_, 't')) => value.push('\t'),
-                    Some((_, letter @ ('\\' | '"' | '\''))) => value.push(letter),
-                    // Patterns often contain escapes such as `\d`. They are passed on unchanged.
-                    Some((_, letter)) => value.extend(['\\', letter]),
-                    None => break,
-                },
-                letter => value.push(letter),
-            }
+        if !self.rest().starts_with(['"', '\'']) {
+            return Err(self.error("expected a quoted value"));
         }
-        Err(self.error("unterminated string"))
+        let (value, length) = unquote(self.rest()).ok_or_else(|| self.error("unterminated string"))?;
+        self.at += length;
+        Ok(value)
     }
 }
 

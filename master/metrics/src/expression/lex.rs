@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use skein_common::metric::unquote;
+
 use super::ParseError;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -94,7 +96,9 @@ impl<'a> Reader<'a> {
             return self.number();
         }
         if first == '"' || first == '\'' {
-            return self.text(first);
+            let (text, length) = unquote(self.rest).ok_or_else(|| self.error("unterminated string"))?;
+            self.advance(length);
+            return Ok(Token::Text(text));
         }
         if let Some(symbol) = SYMBOLS.into_iter().find(|symbol| self.rest.starts_with(symbol)) {
             self.advance(symbol.len());
@@ -132,32 +136,6 @@ impl<'a> Reader<'a> {
         let number = text.parse().map_err(|_| self.error(format!("{text:?} is not a number")))?;
         self.advance(end);
         Ok(Token::Number(number))
-    }
-
-    fn text(&mut self, quote: char) -> Result<Token, ParseError> {
-        let unended = self.error("unterminated string");
-        let mut letters = self.rest.char_indices().skip(1);
-        let mut found = String::new();
-        let mut end = None;
-        while let Some((at, letter)) = letters.next() {
-            match letter {
-                letter if letter == quote => {
-                    end = Some(at + 1);
-                    break;
-                }
-                '\\' => match letters.next() {
-                    Some((_, 'n')) => found.push('\n'),
-                    Some((_, 't')) => found.push('\t'),
-                    Some((_, letter @ ('\\' | '"' | '\''))) => found.push(letter),
-                    // Patterns often contain escapes such as `\d`. They are passed on unchanged.
-                    Some((_, letter)) => found.extend(['\\', letter]),
-                    None => break,
-                },
-                letter => found.push(letter),
-            }
-        }
-        self.advance(end.ok_or(unended)?);
-        Ok(Token::Text(found))
     }
 }
 
