@@ -36,6 +36,7 @@ use skein_common::{
     service::{ContainerSpec, Generation, ResourceRequirements},
     signal::Signal,
 };
+pub use skein_proto::v1::{ContainerPath, MainProcess};
 use tokio::io::AsyncWrite;
 
 pub use self::volumes::{VolumeRuntime, VolumeUser, VolumeView};
@@ -273,24 +274,6 @@ pub struct ContainerStream {
     pub output: BoxStream<'static, Result<ExecOutput, RuntimeError>>,
     /// Data to the container. Shutting it down sends EOF.
     pub input: Box<dyn AsyncWrite + Send + Unpin>,
-}
-
-/// How the main process of a container runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct MainProcess {
-    pub tty: bool,
-    /// Whether its stdin is open.
-    pub stdin: bool,
-}
-
-/// The result of resolving a path in a container.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ContainerPath {
-    pub exists: bool,
-    /// Also true for a symbolic link to a directory.
-    pub is_folder: bool,
-    /// The base name. For a symbolic link, this is the name of its target.
-    pub name: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

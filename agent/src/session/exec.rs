@@ -24,14 +24,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Streaming, transport::Channel};
 
+use self::ExecError::{Abandoned, Failed};
 use crate::{
     connection::{
         MasterTarget,
         leader_streams::{Admission, LeaderStreams},
     },
     runtime::{
-        ContainerPath, ContainerRuntime, ContainerStream, ExecCommand, ExecOutput, MainProcess, RunningExec,
-        RuntimeError, StreamTarget, TerminalSize,
+        ContainerRuntime, ContainerStream, ExecCommand, ExecOutput, RunningExec, RuntimeError, StreamTarget,
+        TerminalSize,
     },
     worker::WorkerHandle,
 };
@@ -55,8 +56,18 @@ pub(crate) struct ExecServer {
 type ExecOutbox = mpsc::Sender<v1::ServeExecRequest>;
 type ExecInbound = Streaming<v1::ServeExecResponse>;
 
-/// The stream closed before the command exited, so the result cannot be delivered.
-struct ExecAbandoned;
+/// Why a request has no exit code.
+enum ExecError {
+    /// The stream closed before the command exited, so the result cannot be delivered.
+    Abandoned,
+    Failed(String),
+}
+
+impl From<RuntimeError> for ExecError {
+    fn from(error: RuntimeError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
 
 impl ExecServer {
     pub(crate) fn new(
@@ -92,13 +103,13 @@ async fn serve(
     let answer = client.serve_exec(ReceiverStream::new(outgoing)).await;
     let Ok(mut orders) = answer.map(tonic::Response::into_inner) else { return };
     let served = match admission {
-        Admission::TooMany => Ok(Err("too many commands are already running on this node".to_owned())),
+        Admission::TooMany => Err(Failed("too many commands are already running on this node".to_owned())),
         Admission::Admitted => run(runtime, worker, &start.instance_id, &messages, &mut orders).await,
     };
     let last = match served {
-        Ok(Ok(code)) => wrap_response(Said::Exit(v1::ExecExit { code })),
-        Ok(Err(error)) => v1::ServeExecRequest { error, ..Default::default() },
-        Err(ExecAbandoned) => return,
+        Ok(code) => wrap_response(Said::Exit(v1::ExecExit { code })),
+        Err(Failed(error)) => v1::ServeExecRequest { error, ..Default::default() },
+        Err(Abandoned) => return,
     };
     if messages.send(last).await.is_ok() {
         // Wait for the master to close the stream, which confirms delivery of the last message.
@@ -107,13 +118,12 @@ async fn serve(
     }
 }
 
-const fn wrap_response(message: Said) -> v1::ServeExecRequest {
-    v1::ServeExecRequest {
-        stream_id: String::new(),
-        response: Some(v1::ExecResponse { message: Some(message) }),
-        error: String::new(),
-        can_connect: false,
-    }
+fn wrap_response(message: Said) -> v1::ServeExecRequest {
+    v1::ServeExecRequest { response: Some(v1::ExecResponse { message: Some(message) }), ..Default::default() }
+}
+
+async fn send(messages: &ExecOutbox, message: Said) -> Result<(), ExecError> {
+    messages.send(wrap_response(message)).await.map_err(|_| Abandoned)
 }
 
 /// Returns the command's exit code, or why there is none.
@@ -123,25 +133,25 @@ async fn run(
     instance: &str,
     messages: &ExecOutbox,
     orders: &mut ExecInbound,
-) -> Result<Result<i32, String>, ExecAbandoned> {
+) -> Result<i32, ExecError> {
     let first = timeout(SAID_WITHIN, orders.message()).await;
     let first = first.ok().and_then(Result::ok).flatten().and_then(|order| order.request);
     let Some(Input::Start(start)) = first.and_then(|request| request.message) else {
         return Err(ExecAbandoned);
     };
-    let Ok(instance) = instance.parse() else { return Ok(Err("no instance id".to_owned())) };
+    let instance = instance.parse().map_err(|_| Failed("no instance id".to_owned()))?;
     let Some(container) = worker.containers(instance).await.into_iter().next() else {
-        return Ok(Err("the instance has no container on this node".to_owned()));
+        return Err(Failed("the instance has no container on this node".to_owned()));
     };
     if let Some(ConnectTo::Signal(name)) = &start.connect_to {
-        return signal(runtime, &container, name, messages).await;
+        let signal = Signal::parse(name).ok_or_else(|| Failed(format!("{name:?} is not a signal")))?;
+        let is_stop_signal = !runtime.signal(&container, signal).await?;
+        let started = v1::ExecStarted { is_stop_signal, ..Default::default() };
+        return send(messages, Said::Started(started)).await.map(|()| 0);
     }
     if let Some(ConnectTo::Paused(is_paused)) = start.connect_to {
-        return confirm(
-            runtime.set_paused(&container, is_paused).await.map(|()| v1::ExecStarted::default()),
-            messages,
-        )
-        .await;
+        runtime.set_paused(&container, is_paused).await?;
+        return send(messages, Said::Started(v1::ExecStarted::default())).await.map(|()| 0);
     }
     if let Some(to) = stream_target(&start) {
         let mut is_one_off = false;
@@ -149,7 +159,7 @@ async fn run(
         let result = connect(runtime, &container, (to, attached), messages, orders).await;
         // Like a command, a one-off container does not outlive its client.
         if is_one_off
-            && !matches!(result, Ok(Ok(_)))
+            && result.is_err()
             && let Err(error) = runtime.stop(&container, DEFAULT_STOP_GRACE).await
         {
             tracing::info!(%instance, %error, "one-off container abandoned; it may still be running");
@@ -158,58 +168,27 @@ async fn run(
     }
     let size = start.size.filter(|_| start.tty).map(size);
     let command = command(start);
-    let exec = match runtime.exec(&container, &command).await {
-        Ok(exec) => exec,
-        Err(error) => return Ok(Err(error.to_string())),
-    };
-    let RunningExec { id, output, input } = exec;
-    let input = if command.stdin { Some(input) } else { None };
-    let started = wrap_response(Said::Started(v1::ExecStarted::default()));
+    let RunningExec { id, output, input } = runtime.exec(&container, &command).await?;
+    let (input, terminal) = (command.stdin.then_some(input), Terminal::OfCommand(&id));
     let talk = async {
-        messages.send(started).await.map_err(|_| ExecAbandoned)?;
+        send(messages, Said::Started(v1::ExecStarted::default())).await?;
         if let Some(size) = size {
-            resize(runtime, Terminal::OfCommand(&id), size).await;
+            resize(runtime, terminal, size).await;
         }
         tokio::select! {
             end = forward_output(output, messages) => end,
-            ExecAbandoned = forward_input(runtime, Terminal::OfCommand(&id), (input, command.tty), orders, messages) => Err(ExecAbandoned),
-            () = messages.closed() => Err(ExecAbandoned),
+            () = forward_input(runtime, terminal, (input, command.tty), orders, messages) => Err(Abandoned),
+            () = messages.closed() => Err(Abandoned),
         }
     };
-    match talk.await {
-        Ok(Ok(())) => Ok(runtime.exec_exit(&id).await.map_err(|error| error.to_string())),
-        Ok(Err(error)) => Ok(Err(error.to_string())),
-        Err(ExecAbandoned) => {
-            if let Err(error) = runtime.end_exec(&id).await {
-                tracing::info!(%instance, %error, "command abandoned; it may still be running in its container");
-            }
-            Err(ExecAbandoned)
-        }
+    let ended = talk.await;
+    if matches!(ended, Err(Abandoned))
+        && let Err(error) = runtime.end_exec(&id).await
+    {
+        tracing::info!(%instance, %error, "command abandoned; it may still be running in its container");
     }
-}
-
-async fn signal(
-    runtime: &dyn ContainerRuntime,
-    container: &str,
-    name: &str,
-    messages: &ExecOutbox,
-) -> Result<Result<i32, String>, ExecAbandoned> {
-    let Some(signal) = Signal::parse(name) else { return Ok(Err(format!("{name:?} is not a signal"))) };
-    let sent = runtime.signal(container, signal).await;
-    confirm(sent.map(|is_sent| v1::ExecStarted { is_stop_signal: !is_sent, ..Default::default() }), messages)
-        .await
-}
-
-/// Responds to a request that has no streams.
-async fn confirm(
-    result: Result<v1::ExecStarted, RuntimeError>,
-    messages: &ExecOutbox,
-) -> Result<Result<i32, String>, ExecAbandoned> {
-    let started = match result {
-        Ok(started) => started,
-        Err(error) => return Ok(Err(error.to_string())),
-    };
-    messages.send(wrap_response(Said::Started(started))).await.map(|()| Ok(0)).map_err(|_| ExecAbandoned)
+    ended?;
+    Ok(runtime.exec_exit(&id).await?)
 }
 
 /// Connects the caller to a port, a path or the main process. Returns the exit code once the container's side closes.
@@ -220,30 +199,20 @@ async fn connect(
     (to, attached): (StreamTarget, impl Future<Output = ()>),
     messages: &ExecOutbox,
     orders: &mut ExecInbound,
-) -> Result<Result<i32, String>, ExecAbandoned> {
-    let ContainerStream { path, main_process, output, input } = match runtime.connect(container, &to).await {
-        Ok(stream) => stream,
-        Err(error) => return Ok(Err(error.to_string())),
-    };
-    let path =
-        path.map(|ContainerPath { exists, is_folder, name }| v1::ContainerPath { exists, is_folder, name });
-    let process = main_process.map(|MainProcess { tty, stdin }| v1::MainProcess { tty, stdin });
-    let started = v1::ExecStarted { path, main_process: process, ..Default::default() };
-    messages.send(wrap_response(Said::Started(started))).await.map_err(|_| ExecAbandoned)?;
+) -> Result<i32, ExecError> {
+    let ContainerStream { path, main_process, output, input } = runtime.connect(container, &to).await?;
+    send(messages, Said::Started(v1::ExecStarted { path, main_process, ..Default::default() })).await?;
     if main_process.is_some() {
         attached.await;
     }
     let terminal = main_process.map_or(Terminal::None, |_| Terminal::OfContainer(container));
     // Do not send the EOF character when the caller's input closes, because the main process outlives the caller.
-    let ended = tokio::select! {
+    tokio::select! {
         ended = forward_output(output, messages) => ended?,
-        ExecAbandoned = forward_input(runtime, terminal, (Some(input), false), orders, messages) => return Err(ExecAbandoned),
-        () = messages.closed() => return Err(ExecAbandoned),
-    };
-    match (ended, main_process) {
-        (Ok(()), Some(_)) => Ok(runtime.exit_code(container).await.map_err(|error| error.to_string())),
-        (ended, _) => Ok(ended.map(|()| 0).map_err(|error| error.to_string())),
+        () = forward_input(runtime, terminal, (Some(input), false), orders, messages) => return Err(Abandoned),
+        () = messages.closed() => return Err(Abandoned),
     }
+    Ok(if main_process.is_some() { runtime.exit_code(container).await? } else { 0 })
 }
 
 fn stream_target(start: &v1::ExecStart) -> Option<StreamTarget> {
@@ -304,16 +273,11 @@ async fn resize(runtime: &dyn ContainerRuntime, terminal: Terminal<'_>, size: Te
 async fn forward_output(
     mut output: BoxStream<'static, Result<ExecOutput, RuntimeError>>,
     messages: &ExecOutbox,
-) -> Result<Result<(), RuntimeError>, ExecAbandoned> {
-    while let Some(piece) = output.next().await {
-        let message = match piece {
-            Ok(ExecOutput { stderr: false, bytes }) => wrap_response(Said::Stdout(bytes)),
-            Ok(ExecOutput { stderr: true, bytes }) => wrap_response(Said::Stderr(bytes)),
-            Err(error) => return Ok(Err(error)),
-        };
-        messages.send(message).await.map_err(|_| ExecAbandoned)?;
+) -> Result<(), ExecError> {
+    while let Some(ExecOutput { stderr, bytes }) = output.next().await.transpose()? {
+        send(messages, if stderr { Said::Stderr(bytes) } else { Said::Stdout(bytes) }).await?;
     }
-    Ok(Ok(()))
+    Ok(())
 }
 
 /// Forwards the caller's input until the caller disconnects.
@@ -323,7 +287,7 @@ async fn forward_input(
     (mut input, tty): (Option<Box<dyn AsyncWrite + Send + Unpin>>, bool),
     orders: &mut ExecInbound,
     messages: &ExecOutbox,
-) -> ExecAbandoned {
+) {
     while let Ok(Some(order)) = orders.message().await {
         match order.request.and_then(|request| request.message) {
             Some(Input::Stdin(bytes)) => {
@@ -333,17 +297,13 @@ async fn forward_input(
                 {
                     input = None;
                 }
-                if messages.send(wrap_response(Said::StdinTaken(bytes.len() as u64))).await.is_err() {
-                    return ExecAbandoned;
+                if send(messages, Said::StdinTaken(bytes.len() as u64)).await.is_err() {
+                    return;
                 }
             }
             Some(Input::StdinEnd(_)) => {
                 if let Some(mut open) = input.take() {
-                    if tty {
-                        let _ = open.write_all(END_OF_TEXT).await;
-                    } else {
-                        let _ = open.shutdown().await;
-                    }
+                    let _ = if tty { open.write_all(END_OF_TEXT).await } else { open.shutdown().await };
                     // The output half keeps the connection open.
                     drop(open);
                 }
@@ -352,5 +312,4 @@ async fn forward_input(
             Some(Input::Start(_)) | None => {}
         }
     }
-    ExecAbandoned
 }
