@@ -256,45 +256,27 @@ impl ExprNode {
         }
     }
 
-    fn shortest_window(&self) -> Duration {
+    /// Every selector with its range and offset. If `is_needed` is set, skips selectors that are tested for absence.
+    fn selectors(&self, is_needed: bool) -> Vec<(&SeriesSelector, Option<Duration>, Duration)> {
         match self {
-            Self::Number(_) => Duration::MAX,
-            Self::Select { range, .. } => range.unwrap_or(Duration::MAX),
-            Self::Negate(body) | Self::Aggregate { body, .. } => body.shortest_window(),
-            Self::Binary(binary) => binary.left.shortest_window().min(binary.right.shortest_window()),
-            Self::Call { arguments, .. } => {
-                arguments.iter().map(Self::shortest_window).min().unwrap_or(Duration::MAX)
-            }
-        }
-    }
-
-    fn longest_offset(&self) -> Duration {
-        match self {
-            Self::Number(_) => Duration::ZERO,
-            Self::Select { offset, .. } => *offset,
-            Self::Negate(body) | Self::Aggregate { body, .. } => body.longest_offset(),
-            Self::Binary(binary) => binary.left.longest_offset().max(binary.right.longest_offset()),
-            Self::Call { arguments, .. } => {
-                arguments.iter().map(Self::longest_offset).max().unwrap_or_default()
-            }
-        }
-    }
-
-    /// Calls `see` for every selector. If `is_needed` is set, skips selectors that are tested for absence.
-    fn selections<'a>(&'a self, is_needed: bool, see: &mut impl FnMut(&'a SeriesSelector, Duration)) {
-        match self {
-            Self::Number(_) => {}
-            Self::Select { selector, range, offset } => see(selector, range.unwrap_or_default() + *offset),
-            Self::Negate(body) | Self::Aggregate { body, .. } => body.selections(is_needed, see),
+            Self::Number(_) => Vec::new(),
+            Self::Select { selector, range, offset } => vec![(selector, *range, *offset)],
+            Self::Negate(body) | Self::Aggregate { body, .. } => body.selectors(is_needed),
             Self::Binary(binary) => {
-                binary.left.selections(is_needed, see);
-                binary.right.selections(is_needed, see);
+                [binary.left.selectors(is_needed), binary.right.selectors(is_needed)].concat()
             }
-            Self::Call { function: Function::Absent | Function::AbsentOverTime, .. } if is_needed => {}
+            Self::Call { function: Function::Absent | Function::AbsentOverTime, .. } if is_needed => {
+                Vec::new()
+            }
             Self::Call { arguments, .. } => {
-                arguments.iter().for_each(|node| node.selections(is_needed, see));
+                arguments.iter().flat_map(|node| node.selectors(is_needed)).collect()
             }
         }
+    }
+
+    fn selections(&self, is_needed: bool) -> Vec<(&SeriesSelector, Duration)> {
+        let selectors = self.selectors(is_needed).into_iter();
+        selectors.map(|(selector, range, offset)| (selector, range.unwrap_or_default() + offset)).collect()
     }
 }
 
@@ -303,17 +285,13 @@ impl Expression {
     /// omitted.
     #[must_use]
     pub fn selections(&self) -> Vec<(&SeriesSelector, Duration)> {
-        let mut found = Vec::new();
-        self.root.selections(true, &mut |selector, back| found.push((selector, back)));
-        found
+        self.root.selections(true)
     }
 
     /// All selectors, including those that are tested for absence.
     #[must_use]
     pub fn reads(&self) -> Vec<(&SeriesSelector, Duration)> {
-        let mut found = Vec::new();
-        self.root.selections(false, &mut |selector, back| found.push((selector, back)));
-        found
+        self.root.selections(false)
     }
 
     /// Whether the expression can be true because data is missing, as with `absent`, `unless` and `count(…) < 3`.
@@ -325,12 +303,17 @@ impl Expression {
     /// The shortest window of a range selector, or `Duration::MAX` if there is none.
     #[must_use]
     pub fn shortest_window(&self) -> Duration {
-        self.root.shortest_window()
+        self.root
+            .selectors(false)
+            .into_iter()
+            .filter_map(|(_, range, _)| range)
+            .min()
+            .unwrap_or(Duration::MAX)
     }
 
     #[must_use]
     pub fn longest_offset(&self) -> Duration {
-        self.root.longest_offset()
+        self.root.selectors(false).into_iter().map(|(_, _, offset)| offset).max().unwrap_or_default()
     }
 
     /// How far the expression looks back.

@@ -17,29 +17,37 @@ pub(super) enum Token {
     End,
 }
 
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct PositionedToken {
-    pub(super) token: Token,
-    pub(super) line: usize,
-    pub(super) column: usize,
+/// A position for error messages.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ExprPosition {
+    line: usize,
+    column: usize,
+}
+
+impl ExprPosition {
+    pub(super) const START: Self = Self { line: 1, column: 1 };
+
+    pub(super) fn error(self, reason: impl Into<String>) -> ParseError {
+        ParseError { line: self.line, column: self.column, reason: reason.into() }
+    }
 }
 
 /// Longer symbols come first.
-const SYMBOLS: [&str; 21] = [
+const SYMBOLS: [&str; 22] = [
     "=~", "!~", "!=", "==", "<=", ">=", "(", ")", "{", "}", "[", "]", ",", "+", "-", "*", "/", "%", "^", "<",
-    ">",
+    ">", "=",
 ];
 
 /// Tokenizes a string. The last token is [`Token::End`].
-pub(super) fn lex(text: &str) -> Result<Vec<PositionedToken>, ParseError> {
-    let mut reader = Reader { rest: text, line: 1, column: 1 };
+pub(super) fn lex(text: &str) -> Result<Vec<(Token, ExprPosition)>, ParseError> {
+    let mut reader = Reader { rest: text, at: ExprPosition::START };
     let mut tokens = Vec::new();
     loop {
         reader.skip();
-        let (line, column) = (reader.line, reader.column);
+        let at = reader.at;
         let token = reader.token()?;
         let is_end = token == Token::End;
-        tokens.push(PositionedToken { token, line, column });
+        tokens.push((token, at));
         if is_end {
             return Ok(tokens);
         }
@@ -48,22 +56,17 @@ pub(super) fn lex(text: &str) -> Result<Vec<PositionedToken>, ParseError> {
 
 struct Reader<'a> {
     rest: &'a str,
-    line: usize,
-    column: usize,
+    at: ExprPosition,
 }
 
 impl<'a> Reader<'a> {
-    fn error(&self, reason: impl Into<String>) -> ParseError {
-        ParseError { line: self.line, column: self.column, reason: reason.into() }
-    }
-
     fn advance(&mut self, bytes: usize) -> &'a str {
         let (taken, rest) = self.rest.split_at_checked(bytes).unwrap_or((self.rest, ""));
         for letter in taken.chars() {
             if letter == '\n' {
-                (self.line, self.column) = (self.line + 1, 1);
+                self.at = ExprPosition { line: self.at.line + 1, column: 1 };
             } else {
-                self.column += 1;
+                self.at.column += 1;
             }
         }
         self.rest = rest;
@@ -96,7 +99,7 @@ impl<'a> Reader<'a> {
             return self.number();
         }
         if first == '"' || first == '\'' {
-            let (text, length) = unquote(self.rest).ok_or_else(|| self.error("unterminated string"))?;
+            let (text, length) = unquote(self.rest).ok_or_else(|| self.at.error("unterminated string"))?;
             self.advance(length);
             return Ok(Token::Text(text));
         }
@@ -104,11 +107,7 @@ impl<'a> Reader<'a> {
             self.advance(symbol.len());
             return Ok(Token::Symbol(symbol));
         }
-        if first == '=' {
-            self.advance(1);
-            return Ok(Token::Symbol("="));
-        }
-        Err(self.error(format!("unexpected character {first:?}")))
+        Err(self.at.error(format!("unexpected character {first:?}")))
     }
 
     /// `5`, `0.5`, `1e9`, or a duration such as `5m` or `1h30m`.
@@ -125,7 +124,7 @@ impl<'a> Reader<'a> {
             let end = bytes.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
             let text = self.rest.get(..end).unwrap_or_default();
             let found = duration(text).ok_or_else(|| {
-                self.error(format!(
+                self.at.error(format!(
                     "{text:?} is neither a number nor a duration such as 30s, 5m, 1h30m or 1d"
                 ))
             })?;
@@ -133,7 +132,7 @@ impl<'a> Reader<'a> {
             return Ok(Token::Duration(found));
         }
         let text = self.rest.get(..end).unwrap_or_default();
-        let number = text.parse().map_err(|_| self.error(format!("{text:?} is not a number")))?;
+        let number = text.parse().map_err(|_| self.at.error(format!("{text:?} is not a number")))?;
         self.advance(end);
         Ok(Token::Number(number))
     }

@@ -7,17 +7,19 @@ use skein_common::metric::{LabelMatcher, MatchOp, SeriesSelector};
 use super::{
     AggregateOp, BinaryExpr, BinaryOp, ExprNode, Function, Grouping, MAX_DEPTH, MAX_EXPRESSION, MAX_PARTS,
     Matching, ParseError, Side, Type,
-    lex::{PositionedToken, Token, lex},
+    lex::{ExprPosition, Token, lex},
 };
 
 const MAX_MATCHERS: usize = 32;
+const BARE_RANGE: &str =
+    "a range such as [5m] must be passed to a function such as rate(...) or avg_over_time(...)";
 const KEYWORDS: [&str; 11] =
     ["and", "or", "unless", "by", "without", "on", "ignoring", "bool", "offset", "group_left", "group_right"];
 
 pub(super) fn parse(text: &str) -> Result<ExprNode, ParseError> {
     if text.len() > MAX_EXPRESSION {
         let reason = format!("an expression may have at most {MAX_EXPRESSION} characters");
-        return Err(ParseError { line: 1, column: 1, reason });
+        return Err(ExprPosition::START.error(reason));
     }
     let mut parser = Parser { tokens: lex(text)?, at: 0, depth: 0, parts: 0 };
     let start = parser.here();
@@ -26,46 +28,27 @@ pub(super) fn parse(text: &str) -> Result<ExprNode, ParseError> {
         return Err(parser.unexpected("an operator or the end of the expression"));
     }
     if root.gives() == Type::Range {
-        return Err(start.error(
-            "a range such as [5m] must be passed to a function such as rate(...) or avg_over_time(...)",
-        ));
+        return Err(start.error(BARE_RANGE));
     }
     Ok(root)
 }
 
 struct Parser {
-    tokens: Vec<PositionedToken>,
+    tokens: Vec<(Token, ExprPosition)>,
     at: usize,
     depth: usize,
     parts: usize,
-}
-
-/// A position for error messages.
-#[derive(Debug, Clone, Copy)]
-struct ExprPosition {
-    line: usize,
-    column: usize,
-}
-
-impl ExprPosition {
-    fn error(self, reason: impl Into<String>) -> ParseError {
-        ParseError { line: self.line, column: self.column, reason: reason.into() }
-    }
 }
 
 type Parsed<T> = Result<T, ParseError>;
 
 impl Parser {
     fn peek(&self) -> &Token {
-        self.tokens.get(self.at).map_or(&Token::End, |placed| &placed.token)
+        self.tokens.get(self.at).map_or(&Token::End, |(token, _)| token)
     }
 
     fn here(&self) -> ExprPosition {
-        let last = self.tokens.get(self.at).or(self.tokens.last());
-        last.map_or(ExprPosition { line: 1, column: 1 }, |placed| ExprPosition {
-            line: placed.line,
-            column: placed.column,
-        })
+        self.tokens.get(self.at).or(self.tokens.last()).map_or(ExprPosition::START, |(_, at)| *at)
     }
 
     fn unexpected(&self, wanted: &str) -> ParseError {
@@ -295,33 +278,35 @@ impl Parser {
         Ok(None)
     }
 
-    fn labels(&mut self) -> Parsed<Vec<String>> {
-        self.expect("(")?;
-        let mut labels = Vec::new();
-        while !self.takes(")") {
-            labels.push(self.word("a label name")?);
-            if !self.takes(",") && !matches!(self.peek(), Token::Symbol(")")) {
-                return Err(self.unexpected("`,` or `)`"));
+    /// Parses items with commas between them, and the closing bracket `end`.
+    fn list<T>(&mut self, end: &str, mut item: impl FnMut(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
+        let mut items = Vec::new();
+        while !self.takes(end) {
+            items.push(item(self)?);
+            if !self.takes(",") && !matches!(self.peek(), Token::Symbol(next) if *next == end) {
+                return Err(self.unexpected(&format!("`,` or `{end}`")));
             }
         }
-        Ok(labels)
+        Ok(items)
+    }
+
+    fn labels(&mut self) -> Parsed<Vec<String>> {
+        self.expect("(")?;
+        self.list(")", |parser| parser.word("a label name"))
     }
 
     fn call(&mut self, function: Function, name: &str, at: ExprPosition) -> Parsed<ExprNode> {
         self.expect("(")?;
         let takes = function.takes();
-        let mut arguments = Vec::new();
-        while !self.takes(")") {
-            let argument_at = self.here();
-            let argument = self.expression(0)?;
-            if let Some(wanted) = takes.get(arguments.len()).filter(|wanted| **wanted != argument.gives()) {
-                return Err(argument_at.error(format!("{name} expects {} here", described(*wanted))));
+        let mut types = takes.iter();
+        let arguments = self.list(")", |parser| {
+            let argument_at = parser.here();
+            let argument = parser.expression(0)?;
+            match types.next().filter(|wanted| **wanted != argument.gives()) {
+                Some(wanted) => Err(argument_at.error(format!("{name} expects {} here", described(*wanted)))),
+                None => Ok(argument),
             }
-            arguments.push(argument);
-            if !self.takes(",") && !matches!(self.peek(), Token::Symbol(")")) {
-                return Err(self.unexpected("`,` or `)`"));
-            }
-        }
+        })?;
         if arguments.len() != takes.len() {
             let (wanted, given) = (takes.len(), arguments.len());
             return Err(at.error(format!("{name} takes {wanted} argument(s), not {given}")));
@@ -331,15 +316,7 @@ impl Parser {
 
     fn selection(&mut self, name: String, at: ExprPosition) -> Parsed<ExprNode> {
         self.count(at)?;
-        let mut matchers = Vec::new();
-        if self.takes("{") {
-            while !self.takes("}") {
-                matchers.push(self.matcher()?);
-                if !self.takes(",") && !matches!(self.peek(), Token::Symbol("}")) {
-                    return Err(self.unexpected("`,` or `}`"));
-                }
-            }
-        }
+        let matchers = if self.takes("{") { self.list("}", Self::matcher)? } else { Vec::new() };
         if name.is_empty() && matchers.is_empty() {
             return Err(at.error("{} would select every series: specify a metric name or a label"));
         }
@@ -354,14 +331,9 @@ impl Parser {
     fn matcher(&mut self) -> Parsed<LabelMatcher> {
         let at = self.here();
         let label = self.word("a label name")?;
-        let op = match self.peek() {
-            Token::Symbol("=") => MatchOp::Equal,
-            Token::Symbol("!=") => MatchOp::NotEqual,
-            Token::Symbol("=~") => MatchOp::Matches,
-            Token::Symbol("!~") => MatchOp::NotMatches,
-            _ => return Err(self.unexpected("one of = != =~ !~")),
+        let Some(op) = MatchOp::ALL.into_iter().find(|op| self.takes(op.name())) else {
+            return Err(self.unexpected("one of = != =~ !~"));
         };
-        self.at += 1;
         let Token::Text(value) = self.peek().clone() else {
             return Err(self.unexpected("a quoted value"));
         };
@@ -417,9 +389,7 @@ fn check_binary(
     let (left, right) = (binary.left.gives(), binary.right.gives());
     for (side, at) in [(left, left_at), (right, right_at)] {
         if side == Type::Range {
-            return Err(at.error(
-                "a range such as [5m] must be passed to a function such as rate(...) or avg_over_time(...)",
-            ));
+            return Err(at.error(BARE_RANGE));
         }
     }
     let scalars = usize::from(left == Type::Scalar) + usize::from(right == Type::Scalar);
