@@ -2,8 +2,6 @@
 //!
 //! Invariant: expanding a validated template never fails. A missing label expands to an empty string.
 
-use std::fmt::Write as _;
-
 use skein_common::{alert::wrong_label, metric::MetricLabels};
 
 /// Maximum length of the result.
@@ -12,15 +10,7 @@ const MAX_TEXT: usize = 4_096;
 enum Part<'a> {
     Text(&'a str),
     Label(&'a str),
-    Value { form: ValueFormat },
-}
-
-#[derive(Clone, Copy)]
-enum ValueFormat {
-    Plain,
-    Percent,
-    Bytes,
-    Duration,
+    Value(fn(f64) -> String),
 }
 
 /// The error in a template; `None` if it is valid.
@@ -45,19 +35,16 @@ fn part(inside: &str) -> Result<Part<'_>, String> {
         return Ok(Part::Label(label));
     }
     let mut words = inside.split('|').map(str::trim);
-    let form = match (words.next(), words.next(), words.next()) {
-        (Some("$value"), None, None) => Some(ValueFormat::Plain),
-        (Some("$value"), Some("humanizePercentage"), None) => Some(ValueFormat::Percent),
-        (Some("$value"), Some("humanize1024"), None) => Some(ValueFormat::Bytes),
-        (Some("$value"), Some("humanizeDuration"), None) => Some(ValueFormat::Duration),
-        _ => None,
-    };
-    form.map(|form| Part::Value { form }).ok_or_else(|| {
-        format!(
+    match (words.next(), words.next(), words.next()) {
+        (Some("$value"), None, None) => Ok(Part::Value(number)),
+        (Some("$value"), Some("humanizePercentage"), None) => Ok(Part::Value(percent)),
+        (Some("$value"), Some("humanize1024"), None) => Ok(Part::Value(bytes)),
+        (Some("$value"), Some("humanizeDuration"), None) => Ok(Part::Value(duration)),
+        _ => Err(format!(
             "{{{{ {inside} }}}} is not supported; use {{{{ $labels.NAME }}}}, {{{{ $value }}}} or {{{{ \
              $value | humanizePercentage }}}} (also humanize1024, humanizeDuration)"
-        )
-    })
+        )),
+    }
 }
 
 /// Expands all placeholders. An invalid template is returned unchanged.
@@ -68,57 +55,32 @@ pub(super) fn fill(text: &str, labels: &MetricLabels, value: f64) -> String {
         match part {
             Part::Text(text) => filled.push_str(text),
             Part::Label(name) => filled.push_str(labels.get(name).unwrap_or_default()),
-            Part::Value { form } => {
-                let _ = write!(filled, "{}", form.show(value));
-            }
+            Part::Value(show) => filled.push_str(&show(value)),
         }
     }
-    if filled.len() > MAX_TEXT {
-        let end = (0..=MAX_TEXT).rev().find(|end| filled.is_char_boundary(*end)).unwrap_or(0);
-        filled.truncate(end);
-    }
+    filled.truncate(filled.floor_char_boundary(MAX_TEXT));
     filled
 }
 
 /// Formats a number with as few digits as possible.
 pub(super) fn number(value: f64) -> String {
     let shown = format!("{value:.4}");
-    match shown.split_once('.') {
-        Some((whole, fraction)) if !fraction.trim_end_matches('0').is_empty() => {
-            format!("{whole}.{}", fraction.trim_end_matches('0'))
-        }
-        Some((whole, _)) => {
-            if whole == "-0" {
-                "0".to_owned()
-            } else {
-                whole.to_owned()
-            }
-        }
-        None => shown,
-    }
+    let shown = shown.trim_end_matches('0').trim_end_matches('.');
+    if shown == "-0" { "0" } else { shown }.to_owned()
 }
 
-impl ValueFormat {
-    fn show(self, value: f64) -> String {
-        match self {
-            Self::Plain => number(value),
-            Self::Percent => format!("{}%", number((value * 10_000.0).round() / 100.0)),
-            Self::Bytes => {
-                let units = ["", "Ki", "Mi", "Gi", "Ti", "Pi"];
-                let (mut size, mut unit) = (value, 0);
-                while size.abs() >= 1024.0 && unit + 1 < units.len() {
-                    size /= 1024.0;
-                    unit += 1;
-                }
-                format!(
-                    "{}{}",
-                    number((size * 10.0).round() / 10.0),
-                    units.get(unit).copied().unwrap_or_default()
-                )
-            }
-            Self::Duration => duration(value),
-        }
+fn percent(value: f64) -> String {
+    format!("{}%", number((value * 10_000.0).round() / 100.0))
+}
+
+fn bytes(value: f64) -> String {
+    let units = ["", "Ki", "Mi", "Gi", "Ti", "Pi"];
+    let (mut size, mut unit) = (value, 0);
+    while size.abs() >= 1024.0 && unit + 1 < units.len() {
+        size /= 1024.0;
+        unit += 1;
     }
+    format!("{}{}", number((size * 10.0).round() / 10.0), units.get(unit).copied().unwrap_or_default())
 }
 
 /// Formats a duration with its two largest units.
