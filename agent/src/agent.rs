@@ -62,9 +62,11 @@ use crate::{
         FinalRejection, Session, SessionComponents, SessionConfig, exec::ExecServer, log_tasks::NodeLogs,
         logs::LogPusher,
     },
-    usage::{HostSampler, UsageReport, UsageSampler},
+    usage::{HostSampler, RunningContainer, UsageReport, UsageSampler},
     volume_tasks::{NodeSettings, VolumeTaskServer},
-    worker::{Worker, WorkerHandle, WorkerInputs, memory_guard::MemoryGuard, resizer},
+    worker::{
+        Worker, WorkerHandle, WorkerInputs, memory_guard::MemoryGuard, project_watch, resizer, route_check,
+    },
 };
 
 /// The settings of an agent. The caller must have validated them (see `config`).
@@ -220,23 +222,20 @@ fn spawn_engine_monitor(
     tasks: &Tasks,
 ) -> watch::Receiver<bool> {
     let ((answers, engine), running) = (watch::channel(true), worker.running());
-    let running = move || -> engine_health::LastRunning {
-        running
-            .borrow()
-            .iter()
-            .filter_map(|one| Some((one.container.clone(), one.assignment.clone()?)))
-            .collect()
+    let running = move || {
+        let assigned = |one: &RunningContainer| Some((one.container.clone(), one.assignment.clone()?));
+        Vec::from_iter(running.borrow().iter().filter_map(assigned))
     };
     let own = checks.clone();
-    let report = move |is_missing| own.set_engine_missing(is_missing);
+    let report = move |is_missing| own.engine.lock().is_missing = is_missing;
     let first =
         engine_health::monitor_first_response(Arc::clone(&runtime), worker.cluster().is_none(), report);
     tasks.tracker.spawn(tasks.stop.clone().run_until_cancelled_owned(first).boxed());
     let own = checks.clone();
-    let report = move |is_hung| own.set_starts_hang(is_hung);
+    let report = move |is_hung| own.engine.lock().starts_hang = is_hung;
     let starts = engine_health::monitor_starts(Arc::clone(&runtime), worker.verdict.clone(), report);
     tasks.tracker.spawn(tasks.stop.clone().run_until_cancelled_owned(starts).boxed());
-    let report = move |serves| checks.set_serving_without_engine(serves);
+    let report = move |serves| checks.engine.lock().serves_without_it = serves;
     tasks.spawn_until_stopped(engine_health::monitor_engine(runtime, answers, running, report));
     engine
 }
@@ -277,8 +276,9 @@ fn spawn_checks(
     }
     if config.data_dir.is_some() {
         let (runtime, checks) = (Arc::clone(runtime), checks.clone());
-        let monitoring =
-            async move { disk_health::monitor_disk(&*runtime, |fault| checks.set_disk_fault(fault)).await };
+        let monitoring = async move {
+            disk_health::monitor_disk(&*runtime, |fault| *checks.disk_fault.lock() = fault).await
+        };
         tracker.spawn(stop.clone().run_until_cancelled_owned(monitoring).boxed());
     }
     if config.peer_probes {
@@ -288,50 +288,36 @@ fn spawn_checks(
     checks
 }
 
-/// The inputs that the name server and the port filter share.
-struct LocalNetworking<'a> {
-    config: &'a AgentConfig,
-    worker: &'a WorkerHandle,
-    view: &'a watch::Receiver<Arc<NetworkView>>,
-    checks: &'a NodeChecks,
-}
-
-impl LocalNetworking<'_> {
-    /// Returns the names that the balancer has to maintain; `None` = the node has no name server.
-    fn spawn(
-        self,
-        node: NodeId,
-        runtime: &Arc<dyn ContainerRuntime>,
-        sockets: &SocketStore,
-        tasks: &Tasks,
-    ) -> Option<ServiceNames> {
-        let Self { config, worker, view, checks } = self;
-        let names = config.names.and(config.proxy).and_then(|_| ServiceNames::open(node));
-        close_unserved(sockets, config.proxy.is_some(), names.is_some());
-        // Without names, the agent has already logged that it may not change the machine's network.
-        let is_unprivileged = config.names.and(config.proxy).is_some() && names.is_none();
-        if is_unprivileged {
-            runtime.resolve_with(ContainerResolver::StackBridge);
-            checks.set_unprivileged();
-        } else if let Some(config) = config.firewall.clone() {
-            let (network, containers) = (view.clone(), worker.addresses());
-            let filter =
-                PortFilter { config, network, containers, names: names.clone(), checks: checks.clone() };
-            tasks.spawn_until_stopped(filter.run());
-        }
-        let (config, ServiceNames { zone, loopback }) = config.names.zip(names.clone())?;
-        runtime.resolve_with(ContainerResolver::Expected);
-        let directory = Arc::new(NameDirectory::new(zone, view.clone(), worker.addresses(), checks.clone()));
-        let server = NameServer {
-            config,
-            loopback,
-            directory,
-            runtime: Arc::clone(runtime),
-            sockets: sockets.clone(),
-        };
-        tasks.spawn(server.run(tasks.stop.clone()));
-        names
+/// Spawns the port filter and the name server. Returns the names that the balancer has to maintain; `None` = the node
+/// has no name server.
+fn spawn_local_networking(
+    config: &AgentConfig,
+    worker: &WorkerHandle,
+    view: &watch::Receiver<Arc<NetworkView>>,
+    checks: &NodeChecks,
+    runtime: &Arc<dyn ContainerRuntime>,
+    sockets: &SocketStore,
+    tasks: &Tasks,
+) -> Option<ServiceNames> {
+    let names = config.names.and(config.proxy).and_then(|_| ServiceNames::open(worker.node));
+    close_unserved(sockets, config.proxy.is_some(), names.is_some());
+    // Without names, the agent has already logged that it may not change the machine's network.
+    let is_unprivileged = config.names.and(config.proxy).is_some() && names.is_none();
+    if is_unprivileged {
+        runtime.resolve_with(ContainerResolver::StackBridge);
+        checks.set_unprivileged();
+    } else if let Some(config) = config.firewall.clone() {
+        let (network, containers) = (view.clone(), worker.addresses());
+        let filter = PortFilter { config, network, containers, names: names.clone(), checks: checks.clone() };
+        tasks.spawn_until_stopped(filter.run());
     }
+    let (config, ServiceNames { zone, loopback }) = config.names.zip(names.clone())?;
+    runtime.resolve_with(ContainerResolver::Expected);
+    let directory = Arc::new(NameDirectory::new(zone, view.clone(), worker.addresses(), checks.clone()));
+    let (runtime, sockets) = (Arc::clone(runtime), sockets.clone());
+    let server = NameServer { config, loopback, directory, runtime, sockets };
+    tasks.spawn(server.run(tasks.stop.clone()));
+    names
 }
 
 /// Closes the sockets inherited from the previous run if this run has no balancer or no name server to serve them.
@@ -375,13 +361,12 @@ fn spawn_components(
         tasks.spawn(cleaner.run(stop.clone()));
     }
     let network = network.map(|network| spawn_network(network, &runtime, &handle, &connection, tasks));
-    tasks.spawn(resizer::run(Arc::clone(&runtime), handle.running(), stop.clone()));
+    tasks.spawn_until_stopped(resizer::run(Arc::clone(&runtime), handle.running()));
     let usage = spawn_sampler(&config, &runtime, &handle, settings, tasks);
     let (logs, exec, volume_tasks) = create_request_servers(&config, &runtime, &handle, archive, node, tasks);
     let checks = spawn_checks(&config, node, &runtime, network.clone(), tasks);
     let view = network.as_ref().map_or_else(|| watch::channel(Arc::default()).1, NetworkHandle::view);
-    let local = LocalNetworking { config: &config, worker: &handle, view: &view, checks: &checks };
-    let names = local.spawn(node, &runtime, &sockets, tasks);
+    let names = spawn_local_networking(&config, &handle, &view, &checks, &runtime, &sockets, tasks);
     let balancer = config.proxy.map(|proxy| {
         let (balancer, balancer_handle) = Balancer::new(proxy, stop.clone());
         let balancer = balancer.with_node(node).with_held_instances(handle.holdings()).with_warnings(warn);
@@ -413,7 +398,7 @@ fn spawn_components(
     let (masters, connected) = (config.masters.clone(), connection.subscribe());
     let session = SessionConfig { masters, node, incarnation, description: description(config) };
     let session = Session::new(session, runtime, parts, credentials, connection);
-    let refusal = session.refusal();
+    let refusal = Arc::clone(&session.refusal);
     tasks.spawn_critical(worker.run(stop.clone()).boxed());
     tasks.spawn_critical(session.run(stop.clone()).boxed());
     tracker.close();
@@ -457,10 +442,9 @@ fn spawn_sampler(
     let host = HostSampler::new(data_dir.clone());
     let (sampler, usage) = UsageSampler::new(Arc::clone(runtime), worker.running(), settings, host);
     tasks.spawn(sampler.run(tasks.stop.clone()));
-    tasks.spawn(crate::worker::route_check::run(Arc::clone(runtime), worker.clone(), tasks.stop.clone()));
-    tasks.spawn(crate::worker::project_watch::run(Arc::clone(runtime), worker.clone(), tasks.stop.clone()));
-    let guard = MemoryGuard::new(Arc::clone(runtime), worker.clone());
-    tasks.spawn(guard.run(usage.clone(), tasks.stop.clone()));
+    tasks.spawn_until_stopped(route_check::run(Arc::clone(runtime), worker.clone()));
+    tasks.spawn_until_stopped(project_watch::run(Arc::clone(runtime), worker.clone()));
+    tasks.spawn_until_stopped(MemoryGuard::new(Arc::clone(runtime), worker.clone()).run(usage.clone()));
     usage
 }
 
@@ -535,20 +519,15 @@ fn configure_balancer(
     if let Some((saved, last)) = saved {
         balancer = balancer.with_saved_endpoints(saved, last);
     }
-    balancer.with_certificates(fetch_certificates(files, keeper))
-}
-
-fn fetch_certificates(files: MountedFiles, keeper: Option<SavedEndpoints>) -> FetchCertificate {
-    FetchCertificate::new(move |id| {
-        let (files, keeper) = (files.clone(), keeper.clone());
-        async move { certificate(&files, keeper.as_ref(), id).await }.boxed()
-    })
+    balancer.with_certificates(FetchCertificate::new(move |id| {
+        certificate(files.clone(), keeper.clone(), id).boxed()
+    }))
 }
 
 /// Returns a certificate from the node's cache, or fetches it from the leader on first use.
 async fn certificate(
-    files: &MountedFiles,
-    keeper: Option<&SavedEndpoints>,
+    files: MountedFiles,
+    keeper: Option<SavedEndpoints>,
     id: ConfigId,
 ) -> Result<Bytes, String> {
     let Some(keeper) = keeper else { return files.certificate(id).await };

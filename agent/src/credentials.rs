@@ -408,6 +408,6 @@ fn renew_at(expires_at: Option<prost_types::Timestamp>) -> Timestamp {
     renewal_time(expires_at.unwrap_or_default(), now(), random_fraction())
 }
 
-fn random_fraction() -> f64 {
+pub(crate) fn random_fraction() -> f64 {
     rand::rng().random_range(0.0..1.0)
 }

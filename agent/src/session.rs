@@ -26,7 +26,6 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use rand::RngExt;
 use skein_agent_network::NetworkHandle;
 use skein_common::{ClusterId, NodeId, endpoint::EndpointsUpdate, node::NodeDescription};
 use skein_os::systemd;
@@ -39,11 +38,11 @@ use tonic_types::StatusExt as _;
 pub(crate) use self::stream::SessionComponents;
 use self::{
     dialer::{Dial, Dialer},
-    stream::DisconnectReason,
+    stream::{DisconnectReason, Welcome},
 };
 use crate::{
     connection::{LeaderSessionStatus, MasterTarget, connect},
-    credentials::{Credentials, CredentialsError},
+    credentials::{Credentials, CredentialsError, random_fraction},
     runtime::ContainerRuntime,
 };
 
@@ -84,7 +83,8 @@ pub(crate) struct Session {
     dialer: Dialer,
     credentials: Credentials,
     connection: watch::Sender<LeaderSessionStatus>,
-    refusal: Arc<OnceLock<FinalRejection>>,
+    /// Why the cluster rejected the agent, once it has. The session then stops.
+    pub(crate) refusal: Arc<OnceLock<FinalRejection>>,
     /// Why there is no session, kept so that it is logged only once.
     condition: String,
 }
@@ -101,11 +101,6 @@ impl Session {
         dialer.learn(credentials.learned_masters());
         let (refusal, condition) = (Arc::default(), String::new());
         Self { config, runtime, parts, dialer, credentials, connection, refusal, condition }
-    }
-
-    /// Why the cluster rejected the agent, once it has. The session then stops.
-    pub(crate) fn refusal(&self) -> Arc<OnceLock<FinalRejection>> {
-        Arc::clone(&self.refusal)
     }
 
     /// Runs until `stop` is cancelled.
@@ -206,7 +201,7 @@ impl Session {
                 return end;
             }
         };
-        let welcome = stream.welcome();
+        let Welcome { wire: welcome, cluster, removed, .. } = &stream.welcome;
         tracing::info!(leader = address, term = welcome.term, "connected to the leader");
         systemd::status(&format!("{} at {address}", systemd::CONNECTED));
         self.condition.clear();
@@ -223,7 +218,7 @@ impl Session {
             let (leader, trust) = (Some(address.to_owned()), master.trust.clone());
             *connection = LeaderSessionStatus { leader, term, sessions, trust };
         });
-        let removing = orphans::remove(Arc::clone(&self.runtime), welcome.cluster, welcome.removed.clone());
+        let removing = orphans::remove(Arc::clone(&self.runtime), *cluster, removed.clone());
         let end = tokio::select! {
             end = stream.serve(random_fraction(), removing.boxed()) => end,
             () = self.credentials.renew_when_due(&master) => DisconnectReason::NewKey,
@@ -359,17 +354,11 @@ fn is_duplicate(status: &tonic::Status) -> bool {
 /// Formats an error and its causes on one line.
 fn format_error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
+    for error in std::iter::successors(error.source(), |error| (*error).source()) {
         // Some wrappers repeat the message of their source.
         if !text.ends_with(&error.to_string()) {
             text = format!("{text}: {error}");
         }
-        cause = error.source();
     }
     text
-}
-
-fn random_fraction() -> f64 {
-    rand::rng().random_range(0.0..1.0)
 }

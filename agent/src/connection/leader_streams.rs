@@ -56,10 +56,7 @@ impl LeaderStreams {
                         Box::pin(serve(AgentServiceClient::new(channel), admission)).await;
                     }
                 };
-                tokio::select! {
-                    () = stop.cancelled() => {}
-                    () = served => {}
-                }
+                stop.run_until_cancelled(served).await;
             }
             .boxed(),
         );

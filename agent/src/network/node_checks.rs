@@ -47,15 +47,41 @@ const MAX_USES: usize = 256;
 pub(crate) struct NodeChecks {
     pub(crate) machines: Arc<MachineWatch>,
     network: Option<NetworkHandle>,
-    disk_fault: Arc<Mutex<Option<HostFault>>>,
-    serves_without_engine: Arc<Mutex<bool>>,
-    engine_missing: Arc<Mutex<bool>>,
-    starts_hang: Arc<Mutex<bool>>,
+    pub(crate) disk_fault: Arc<Mutex<Option<HostFault>>>,
+    pub(crate) engine: Arc<Mutex<EngineFaults>>,
     leader_heard: Arc<Mutex<Option<Instant>>>,
     unsent: Arc<Mutex<v1::NodeChecks>>,
     requested: watch::Sender<Vec<PeerProbe>>,
     /// When one service last looked up another that it reaches only through the shared network.
     shared_network_uses: Arc<Mutex<BTreeMap<(ServiceId, ServiceId), Instant>>>,
+}
+
+/// See `engine_health`.
+#[derive(Debug, Default)]
+pub(crate) struct EngineFaults {
+    pub(crate) is_missing: bool,
+    pub(crate) serves_without_it: bool,
+    pub(crate) starts_hang: bool,
+}
+
+impl EngineFaults {
+    fn worst(&self) -> Option<HostFault> {
+        Some(match self {
+            Self { is_missing: true, .. } => HostFault::new(
+                "Docker has not responded since the agent started",
+                "install and start Docker on the node; the agent's log has the error",
+            ),
+            Self { serves_without_it: true, .. } => HostFault::new(
+                "the container engine is not responding, but its containers still run",
+                "check journalctl -u docker on the node, then run systemctl restart docker",
+            ),
+            Self { starts_hang: true, .. } => HostFault::new(
+                "the container engine does not start containers",
+                "check journalctl -u containerd -u docker on the node, then restart both",
+            ),
+            _ => return None,
+        })
+    }
 }
 
 impl NodeChecks {
@@ -80,48 +106,6 @@ impl NodeChecks {
         is_withdrawn.then(|| cause.unwrap_or_else(|| "the node is withdrawn; see skein node ls".to_owned()))
     }
 
-    pub(crate) fn set_disk_fault(&self, fault: Option<HostFault>) {
-        *self.disk_fault.lock() = fault;
-    }
-
-    /// See `engine_health`.
-    pub(crate) fn set_serving_without_engine(&self, serves: bool) {
-        *self.serves_without_engine.lock() = serves;
-    }
-
-    pub(crate) fn serves_without_engine(&self) -> bool {
-        *self.serves_without_engine.lock()
-    }
-
-    pub(crate) fn set_starts_hang(&self, is_hung: bool) {
-        *self.starts_hang.lock() = is_hung;
-    }
-
-    pub(crate) fn set_engine_missing(&self, is_missing: bool) {
-        *self.engine_missing.lock() = is_missing;
-    }
-
-    fn engine_fault(&self) -> Option<HostFault> {
-        if *self.engine_missing.lock() {
-            return Some(HostFault::new(
-                "Docker has not responded since the agent started",
-                "install and start Docker on the node; the agent's log has the error",
-            ));
-        }
-        if self.serves_without_engine() {
-            return Some(HostFault::new(
-                "the container engine is not responding, but its containers still run",
-                "check journalctl -u docker on the node, then run systemctl restart docker",
-            ));
-        }
-        self.starts_hang.lock().then(|| {
-            HostFault::new(
-                "the container engine does not start containers",
-                "check journalctl -u containerd -u docker on the node, then restart both",
-            )
-        })
-    }
-
     /// Returns the content of the next heartbeat. Each probe result is returned once.
     pub(crate) fn report(&self) -> v1::NodeChecks {
         let mut unsent = self.unsent.lock();
@@ -132,7 +116,7 @@ impl NodeChecks {
             from_service_id: from.to_string(),
             to_service_id: to.to_string(),
         });
-        let engine_fault = self.engine_fault();
+        let engine_fault = self.engine.lock().worst();
         let is_engine = engine_fault.is_some();
         let faults = [(false, self.network_fault()), (true, engine_fault.or(self.disk_fault.lock().clone()))];
         let faults = faults.into_iter().filter_map(|(is_disk, fault)| {
@@ -141,15 +125,12 @@ impl NodeChecks {
         });
         let container = self.network.as_ref().and_then(|network| network.probe().address());
         let tunnel = self.network.as_ref().and_then(NetworkHandle::tunnel_implementation);
+        let client_error = self.network.as_ref().and_then(NetworkHandle::client_address_error);
         v1::NodeChecks {
             probes,
             tunnel: tunnel.unwrap_or_default().to_owned(),
             faults: faults.collect(),
-            client_address_error: self
-                .network
-                .as_ref()
-                .and_then(NetworkHandle::client_address_error)
-                .unwrap_or_default(),
+            client_address_error: client_error.unwrap_or_default(),
             container_address: container.map(|address| address.to_string()).unwrap_or_default(),
             silent_node_ids: self.machines.silent(),
             shared_network_uses: pairs.collect(),

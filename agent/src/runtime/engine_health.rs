@@ -201,7 +201,7 @@ mod tests {
             let (engine, checks) = (FakeRuntime::new(), NodeChecks::default());
             engine.set_faults(|faults| faults.unavailable = Some("no socket".to_owned()));
             let own = checks.clone();
-            let report = move |is_missing| own.set_engine_missing(is_missing);
+            let report = move |is_missing| own.engine.lock().is_missing = is_missing;
             let monitor = tokio::spawn(monitor_first_response(Arc::new(engine.clone()), is_new_node, report));
             sleep(ASK_AGAIN / 2).await;
             assert_eq!(checks.report().faults.iter().any(|fault| fault.is_engine), is_new_node);

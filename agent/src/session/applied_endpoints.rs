@@ -10,6 +10,7 @@ use skein_proto::v1;
 use tokio::sync::watch;
 
 /// Belongs to one session.
+#[derive(Default)]
 pub(super) struct AppliedReports {
     balancer: Option<watch::Receiver<AppliedEndpoints>>,
     network: Option<watch::Receiver<NetworkProgress>>,
@@ -25,13 +26,7 @@ impl AppliedReports {
         balancer: Option<watch::Receiver<AppliedEndpoints>>,
         network: Option<watch::Receiver<NetworkProgress>>,
     ) -> Self {
-        Self {
-            balancer,
-            network,
-            received: 0,
-            unprocessed: VecDeque::new(),
-            sent: v1::EndpointsApplied::default(),
-        }
+        Self { balancer, network, ..Self::default() }
     }
 
     pub(super) const fn note_endpoints(&mut self, generation: u64) {

@@ -18,7 +18,7 @@ const REDIRECTS: u32 = 3;
 /// The maximum number of addresses learned from masters.
 const MAX_LEARNED: usize = 64;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Dialer {
     configured: Vec<String>,
     learned: Vec<String>,
@@ -45,17 +45,7 @@ pub(crate) struct Dial {
 impl Dialer {
     /// `dice` is a random number in 0..1 that chooses which master to try first.
     pub(crate) fn new(configured: Vec<String>, dice: f64) -> Self {
-        let next = scale(configured.len(), dice);
-        Self {
-            configured,
-            learned: Vec::new(),
-            hint: None,
-            next,
-            dialled: 0,
-            redirects: 0,
-            answered: false,
-            first: false,
-        }
+        Self { next: scale(configured.len(), dice), configured, ..Self::default() }
     }
 
     /// `dice` is a random number in 0..1 for the jitter.

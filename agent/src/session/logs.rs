@@ -114,10 +114,7 @@ impl LogPushStream {
             match admission {
                 Admission::Admitted if start.task.is_some() => self.run_task(start).await,
                 Admission::Admitted => self.run(start).await,
-                Admission::TooMany => {
-                    self.send_error(start.stream_id, "too many log streams are already open on this node")
-                        .await;
-                }
+                Admission::TooMany => self.reject(start.stream_id).await,
             }
             // Wait for the master's response, which confirms delivery of the last message.
             std::future::pending::<()>().await;
@@ -128,9 +125,9 @@ impl LogPushStream {
         }
     }
 
-    async fn send_error(self, stream_id: String, error: &str) {
-        let last =
-            v1::PushLogsRequest { stream_id, error: error.to_owned(), runs_task: true, ..Default::default() };
+    async fn reject(self, stream_id: String) {
+        let error = "too many log streams are already open on this node".to_owned();
+        let last = v1::PushLogsRequest { stream_id, error, runs_task: true, ..Default::default() };
         let _master_is_gone = self.messages.send(last).await;
     }
 
@@ -151,14 +148,8 @@ impl LogPushStream {
     /// the request stream.
     async fn run(self, start: v1::StartLogs) {
         let v1::StartLogs { stream_id, instance_id, follow, tail, since, previous, .. } = start;
-        let read = v1::LogRead {
-            instance_id,
-            follow: follow && !previous,
-            previous,
-            tail,
-            since,
-            ..Default::default()
-        };
+        let follow = follow && !previous;
+        let read = v1::LogRead { instance_id, follow, previous, tail, since, ..Default::default() };
         let (sender, mut entries) = mpsc::channel(LINES);
         let reading = log_reader::read(self.logs, read, sender);
         let messages = self.messages;
@@ -169,15 +160,11 @@ impl LogPushStream {
                 let entry = entries.recv().await?;
                 if entry.is_line() {
                     let lines = vec![v1::LogLine { stream: entry.stream, at: entry.at, line: entry.line }];
-                    messages
-                        .send(v1::PushLogsRequest { lines, attempt: entry.attempt, ..Default::default() })
-                        .await
-                        .ok()?;
+                    let line = v1::PushLogsRequest { lines, attempt: entry.attempt, ..Default::default() };
+                    messages.send(line).await.ok()?;
                 } else if !entry.error.is_empty() {
-                    return messages
-                        .send(v1::PushLogsRequest { error: entry.error, ..Default::default() })
-                        .await
-                        .ok();
+                    let last = v1::PushLogsRequest { error: entry.error, ..Default::default() };
+                    return messages.send(last).await.ok();
                 }
             }
         };

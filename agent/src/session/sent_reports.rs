@@ -20,7 +20,8 @@ pub(super) struct SentReports(OrdMap<InstanceId, ReportedStatus>);
 impl SentReports {
     /// Returns reports for all instances, for the Hello.
     pub(super) fn everything(news: &OrdMap<InstanceId, ReportedStatus>) -> (Self, Vec<InstanceReport>) {
-        let reports = news.iter().map(|(instance, news)| report(*instance, news.clone()));
+        let reports =
+            news.iter().map(|(instance, news)| InstanceReport { instance: *instance, news: news.clone() });
         (Self(news.clone()), reports.collect())
     }
 
@@ -36,12 +37,12 @@ impl SentReports {
             }
             match item {
                 DiffItem::Add(instance, news) | DiffItem::Update { new: (instance, news), .. } => {
-                    reports.push(report(*instance, news.clone()));
+                    reports.push(InstanceReport { instance: *instance, news: news.clone() });
                 }
                 DiffItem::Remove(instance, ReportedStatus::Gone) => forgotten.push(*instance),
                 DiffItem::Remove(instance, ReportedStatus::Observed(_)) => {
                     forgotten.push(*instance);
-                    reports.push(report(*instance, ReportedStatus::Gone));
+                    reports.push(InstanceReport { instance: *instance, news: ReportedStatus::Gone });
                 }
             }
         }
@@ -57,10 +58,6 @@ impl SentReports {
         }
         (reports, true)
     }
-}
-
-fn report(instance: InstanceId, news: ReportedStatus) -> InstanceReport {
-    InstanceReport { instance, news }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use skein_agent_balancer::BalancerHandle;
 use skein_agent_core::{HeldInstances, UpdateOutcome};
 use skein_agent_network::NetworkHandle;
@@ -103,23 +103,13 @@ pub(crate) enum DisconnectReason {
     Ending,
 }
 
-/// The leader's response to the Hello.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The leader's response to the Hello, with the fields that need parsing.
 pub(crate) struct Welcome {
-    pub(crate) term: u64,
-    /// How often the leader has restarted its tasks in this term.
-    pub(crate) epoch: u32,
-    pub(crate) interval: Duration,
-    pub(crate) masters: Vec<String>,
+    pub(crate) wire: v1::Welcome,
+    interval: Duration,
     /// Removed nodes that still have containers on this node's engine.
     pub(crate) removed: Vec<NodeId>,
     pub(crate) cluster: ClusterId,
-    /// A token with which the node registers its own key while the cluster migrates to TLS; empty = not needed.
-    pub(crate) join_token: String,
-    /// The masters were restored from a backup and want to know what this agent is running.
-    pub(crate) wants_assignments: bool,
-    /// How much of the usage history the leader can store.
-    history_moments: usize,
 }
 
 /// The parts of the agent that a stream uses.
@@ -160,7 +150,7 @@ pub(crate) struct SessionLoop<'a> {
     inbound: Streaming<v1::SessionResponse>,
     outbox: mpsc::Sender<v1::SessionRequest>,
     holdings: watch::Receiver<HeldInstances>,
-    welcome: Welcome,
+    pub(crate) welcome: Welcome,
     told: SentReports,
     /// The value of `urgent` when everything was last reported.
     told_urgent: u64,
@@ -211,18 +201,11 @@ pub(crate) async fn open<'a>(
     let cluster = welcome.cluster_id.parse().map_err(|error| invalid("cluster_id", error))?;
     let monitoring = SamplingSettings::try_from(welcome.monitoring.clone().unwrap_or_default())?;
     let welcome = read_welcome(welcome, cluster)?;
-    parts.worker.join(cluster, welcome.term).await.map_err(DisconnectReason::NotObeyed)?;
+    parts.worker.join(cluster, welcome.wire.term).await.map_err(DisconnectReason::NotObeyed)?;
     parts.set_monitoring(monitoring);
-    let applied = match &parts.balancer {
-        Some(balancer) => Some(balancer.begin_session().await),
-        None => None,
-    };
+    let applied = OptionFuture::from(parts.balancer.as_ref().map(BalancerHandle::begin_session)).await;
     let applied = AppliedReports::new(applied, parts.network.as_ref().map(NetworkHandle::progress));
-    let assigned = if welcome.wants_assignments {
-        own_assignments(&parts.worker, parts.balancer.as_ref()).await
-    } else {
-        Vec::new()
-    };
+    let assigned = if welcome.wire.wants_assignments { own_assignments(parts).await } else { Vec::new() };
     // This leader has not received the latest sample.
     parts.usage.mark_changed();
     Ok(SessionLoop {
@@ -288,13 +271,14 @@ async fn reject_old_master(
     }
 }
 
-async fn own_assignments(worker: &WorkerHandle, balancer: Option<&BalancerHandle>) -> Vec<v1::AssignmentSet> {
+async fn own_assignments(parts: &SessionComponents) -> Vec<v1::AssignmentSet> {
+    let (worker, balancer) = (&parts.worker, parts.balancer.as_ref());
     let assignments = worker.assignments().await.iter().map(|one| v1::Assignment::from(&**one)).collect();
-    let mut parts = cut(v1::AssignmentSet { assignments, ..v1::AssignmentSet::default() });
-    if let Some(first) = parts.first_mut() {
+    let mut sets = cut(v1::AssignmentSet { assignments, ..v1::AssignmentSet::default() });
+    if let Some(first) = sets.first_mut() {
         first.served = balancer.and_then(BalancerHandle::served);
     }
-    parts
+    sets
 }
 
 fn read_welcome(wire: v1::Welcome, cluster: ClusterId) -> Result<Welcome, InvalidMessage> {
@@ -303,23 +287,12 @@ fn read_welcome(wire: v1::Welcome, cluster: ClusterId) -> Result<Welcome, Invali
     let protocol = wire.protocol;
     let chosen = ProtocolRange { oldest: protocol, newest: protocol };
     if ProtocolRange::OURS.common(chosen).is_none() {
-        return Err(invalid(
-            "protocol",
-            format!("this agent speaks {}, not {protocol}", ProtocolRange::OURS),
-        ));
+        let reason = format!("this agent speaks {}, not {protocol}", ProtocolRange::OURS);
+        return Err(invalid("protocol", reason));
     }
-    Ok(Welcome {
-        term: wire.term,
-        epoch: wire.epoch,
-        interval: interval.clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL),
-        masters: wire.masters,
-        join_token: wire.join_token,
-        wants_assignments: wire.wants_assignments,
-        history_moments: wire.history_moments.map_or(usize::MAX, |count| count as usize),
-        // An invalid id cannot belong to a removed node, so it is skipped.
-        removed: wire.removed_node_ids.iter().filter_map(|id| id.parse().ok()).collect(),
-        cluster,
-    })
+    // An invalid id cannot belong to a removed node, so it is skipped.
+    let removed = wire.removed_node_ids.iter().filter_map(|id| id.parse().ok()).collect();
+    Ok(Welcome { wire, interval: interval.clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL), removed, cluster })
 }
 
 fn invalid(field: &'static str, reason: impl ToString) -> InvalidMessage {
@@ -338,10 +311,6 @@ fn classify_handshake_status(status: Status) -> DisconnectReason {
 }
 
 impl SessionLoop<'_> {
-    pub(crate) const fn welcome(&self) -> &Welcome {
-        &self.welcome
-    }
-
     /// Serves the stream until it closes. `dice` in 0..1 offsets this agent's heartbeats from other agents' heartbeats.
     pub(crate) async fn serve(
         mut self,
@@ -411,7 +380,7 @@ impl SessionLoop<'_> {
                 () = self.machine.due() => self.beat_due = true,
                 _ = beats.tick() => {
                     self.beat_due = true;
-                    let leader = (self.welcome.term, self.welcome.epoch);
+                    let leader = (self.welcome.wire.term, self.welcome.wire.epoch);
                     self.past_due = self.parts.heard != Some(leader) && past_at <= Instant::now();
                 }
             }
@@ -469,9 +438,10 @@ impl SessionLoop<'_> {
 
     /// Returns the usage history, once per leader's epoch.
     fn history(&mut self) -> Option<v1::UsageHistory> {
-        self.parts.heard = Some((self.welcome.term, self.welcome.epoch));
+        self.parts.heard = Some((self.welcome.wire.term, self.welcome.wire.epoch));
         let usage = self.parts.usage.borrow();
-        let unwanted = usage.history.moments().len().saturating_sub(self.welcome.history_moments);
+        let wanted = self.welcome.wire.history_moments.map_or(usize::MAX, |count| count as usize);
+        let unwanted = usage.history.moments().len().saturating_sub(wanted);
         let moments =
             usage.history.moments().skip(unwanted).filter(|moment| moment.host.at > Timestamp::default());
         let moments = moments.map(|moment| v1::UsageMoment {
@@ -486,7 +456,8 @@ impl SessionLoop<'_> {
     fn heartbeat(&mut self) -> v1::Heartbeat {
         let balancer = self.parts.balancer.as_ref();
         let load = balancer.map(|balancer| (&balancer.meter().report(now())).into());
-        let engine_silent = !*self.parts.engine.borrow() && !self.parts.checks.serves_without_engine();
+        let engine_silent =
+            !*self.parts.engine.borrow() && !self.parts.checks.engine.lock().serves_without_it;
         let network = self.parts.network.as_ref().map(|network| (&network.status()).into());
         let changed = self.certificates.as_mut().filter(|served| served.has_changed().unwrap_or(false));
         let certificates = changed.map(|served| served.borrow_and_update().clone());
@@ -555,7 +526,7 @@ impl SessionLoop<'_> {
 
     /// A leader's term never changes during a session. A different term means that messages were mixed up.
     fn check_term(&self, sent: u64) -> Result<(), DisconnectReason> {
-        let term = self.welcome.term;
+        let term = self.welcome.wire.term;
         if sent == term { Ok(()) } else { Err(DisconnectReason::OtherTerm { term, sent }) }
     }
 

@@ -37,7 +37,7 @@ pub(super) type WorkerRequest = Box<dyn FnOnce(&mut Worker) + Send>;
 /// Access to the worker. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct WorkerHandle {
-    pub(super) node: NodeId,
+    pub(crate) node: NodeId,
     pub(super) requests: mpsc::Sender<WorkerRequest>,
     pub(super) holdings: watch::Receiver<HeldInstances>,
     pub(super) running: watch::Receiver<Arc<[RunningContainer]>>,

@@ -14,7 +14,6 @@ use tokio::{
     sync::watch,
     time::{self, Instant},
 };
-use tokio_util::sync::CancellationToken;
 
 use super::WorkerHandle;
 use crate::{
@@ -60,24 +59,21 @@ impl MemoryGuard {
         }
     }
 
-    pub(crate) async fn run(mut self, mut usage: watch::Receiver<UsageReport>, stop: CancellationToken) {
-        let guard = async {
-            loop {
-                time::sleep(CHECK_INTERVAL).await;
-                if let Some(memory) = self.read_memory().filter(NodeMemory::is_exhausted) {
-                    self.kill_one(&memory).await;
-                    time::sleep(RECOVERY).await;
-                    // The stalls until now do not justify another kill.
-                    self.read_memory();
-                }
-                if usage.has_changed().unwrap_or_default() {
-                    let counters = Arc::clone(&usage.borrow_and_update().counters);
-                    self.follow_usage(&counters).await;
-                }
-                self.recheck_growth().await;
+    pub(crate) async fn run(mut self, mut usage: watch::Receiver<UsageReport>) {
+        loop {
+            time::sleep(CHECK_INTERVAL).await;
+            if let Some(memory) = self.read_memory().filter(NodeMemory::is_exhausted) {
+                self.kill_one(&memory).await;
+                time::sleep(RECOVERY).await;
+                // The stalls until now do not justify another kill.
+                self.read_memory();
             }
-        };
-        stop.run_until_cancelled(guard).await;
+            if usage.has_changed().unwrap_or_default() {
+                let counters = Arc::clone(&usage.borrow_and_update().counters);
+                self.follow_usage(&counters).await;
+            }
+            self.recheck_growth().await;
+        }
     }
 
     /// `None` = the kernel does not measure stalls, or this is the first reading.

@@ -11,7 +11,6 @@ use skein_common::{
     routed::InstanceNetwork,
 };
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 
 use super::WorkerHandle;
 use crate::runtime::{ContainerRuntime, Owner};
@@ -28,12 +27,7 @@ struct WatchedRun {
     listens: bool,
 }
 
-/// Runs until `stop`.
-pub(crate) async fn run(runtime: Arc<dyn ContainerRuntime>, worker: WorkerHandle, stop: CancellationToken) {
-    stop.run_until_cancelled(follow(&*runtime, &worker)).await;
-}
-
-async fn follow(runtime: &dyn ContainerRuntime, worker: &WorkerHandle) {
+pub(crate) async fn run(runtime: Arc<dyn ContainerRuntime>, worker: WorkerHandle) {
     let (mut running, mut watched) = (worker.running(), BTreeMap::new());
     loop {
         let containers = Arc::clone(&running.borrow_and_update());
@@ -44,23 +38,14 @@ async fn follow(runtime: &dyn ContainerRuntime, worker: &WorkerHandle) {
             before.keys().any(|key| containers.iter().all(|one| *key != (one.instance, one.attempt)));
         let mut has_freed_name = false;
         for one in containers.iter() {
-            let Some(own) = one
-                .assignment
-                .as_ref()
-                .filter(|own| own.container_name.is_some() || telling_ports(own).is_some())
-            else {
-                continue;
-            };
+            let is_watched = |own: &&Assignment| own.container_name.is_some() || telling_ports(own).is_some();
+            let Some(own) = one.assignment.as_deref().filter(is_watched) else { continue };
             let key = (one.instance, one.attempt);
-            let mut run = before.remove(&key).unwrap_or(WatchedRun {
-                since: now,
-                due: now + SHORTEST_PAUSE,
-                name: None,
-                listens: false,
-            });
+            let new = WatchedRun { since: now, due: now + SHORTEST_PAUSE, name: None, listens: false };
+            let mut run = before.remove(&key).unwrap_or(new);
             let has_new_name = run.name.is_some() && run.name != own.container_name;
             if run.due <= now || has_exit || has_new_name {
-                run.check(runtime, worker, own, &one.container).await;
+                run.check(&*runtime, &worker, own, &one.container).await;
                 has_freed_name |= has_new_name && run.name == own.container_name;
                 run.due = Instant::now() + (run.since.elapsed() / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             }

@@ -5,7 +5,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     runtime::{ContainerRuntime, RuntimeError},
@@ -14,16 +13,10 @@ use crate::{
 
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
-/// Runs until `stop`.
 pub(crate) async fn run(
     runtime: Arc<dyn ContainerRuntime>,
-    running: watch::Receiver<Arc<[RunningContainer]>>,
-    stop: CancellationToken,
+    mut running: watch::Receiver<Arc<[RunningContainer]>>,
 ) {
-    stop.run_until_cancelled(follow(&*runtime, running)).await;
-}
-
-async fn follow(runtime: &dyn ContainerRuntime, mut running: watch::Receiver<Arc<[RunningContainer]>>) {
     let mut applied = BTreeMap::new();
     loop {
         let containers = Arc::clone(&running.borrow_and_update());

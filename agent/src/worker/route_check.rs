@@ -7,7 +7,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_agent_core::listening::closed_route;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use super::WorkerHandle;
 use crate::runtime::ContainerRuntime;
@@ -18,12 +17,7 @@ const FIRST_AFTER: Duration = Duration::from_secs(15);
 /// Each check is a request to the engine, so a container that listens is checked less often.
 const RECHECK_AFTER: Duration = Duration::from_mins(1);
 
-/// Runs until `stop`.
-pub(crate) async fn run(runtime: Arc<dyn ContainerRuntime>, worker: WorkerHandle, stop: CancellationToken) {
-    stop.run_until_cancelled(follow(&*runtime, &worker)).await;
-}
-
-async fn follow(runtime: &dyn ContainerRuntime, worker: &WorkerHandle) {
+pub(crate) async fn run(runtime: Arc<dyn ContainerRuntime>, worker: WorkerHandle) {
     // When each container is checked next.
     let mut schedule = BTreeMap::new();
     loop {
