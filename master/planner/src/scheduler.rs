@@ -54,10 +54,11 @@ pub use self::{
 use self::{
     filter::FilterReason,
     fleet::NodeTable,
-    fragmentation::WorkloadMix,
+    fragmentation::{ClassKey, WorkloadMix},
+    node_requirements::NodeRequirements,
     ports::HostPortAllocator,
     preempt::PreemptionState,
-    work::{ClassCosts, ClassKey, EligibleNodes, GroupContext},
+    work::{ClassCosts, EligibleNodes, GroupContext},
 };
 
 /// Age after which a failure is ignored, both for backoff and for node selection.
@@ -211,18 +212,13 @@ impl<'a> Scheduler<'a> {
                     self.best_without_copy(&work, item).ok_or_else(|| self.diagnose(&work, item))?;
                 return self.take(&mut work, item.instance, position).0;
             }
-            if ranking.is_none() {
-                ranking = Some(self.rank(&work, loose));
-            }
-            let best = ranking.as_mut().and_then(|ranking| self.best(&work, ranking, &item.failed_on));
-            let Some(position) = best else {
+            let ranking = ranking.get_or_insert_with(|| self.rank(&work, loose));
+            let Some(position) = self.best(&work, ranking, &item.failed_on) else {
                 return Err(explanation.get_or_insert_with(|| self.diagnose(&work, item)).clone());
             };
             let (decision, frees) = self.take(&mut work, item.instance, position);
-            if let Some(ranking) = &mut ranking {
-                self.update_costs(&work);
-                self.put_back(&work, ranking, position, frees);
-            }
+            self.update_costs(&work);
+            self.put_back(&work, ranking, position, frees);
             decision
         };
         let items = group.items.iter().zip(bound);
@@ -262,13 +258,6 @@ impl<'a> Scheduler<'a> {
         fits.then(|| self.take(work, item.instance, position).0)
     }
 
-    /// Updates the costs after a placement, before they are read again.
-    fn update_costs(&mut self, work: &GroupContext<'_>) {
-        if work.need.strategy == PlacementStrategy::Balanced {
-            self.refresh_costs(work);
-        }
-    }
-
     fn place_pinned(
         &mut self,
         work: &mut GroupContext<'a>,
@@ -288,9 +277,20 @@ impl<'a> Scheduler<'a> {
         let room = &self.fleet.rooms[position];
         filter::static_filters(room, &work.need)
             .or_else(|| self.is_promised(position, &work.need).then_some(FilterReason::Promised))
-            .or_else(|| filter::capacity_filters(room, &work.need, &self.ports, &self.fleet.names))
+            .or_else(|| self.lack_of_capacity(&work.need, position))
             .or_else(|| work.topology.refusal(position, self.fleet.same[position]))
             .or_else(|| (!room.has_memory(work.required_memory)).then_some(FilterReason::MeasuredMemory))
+    }
+
+    /// Filters for resources that are consumed while a group is placed.
+    fn lack_of_capacity(&self, need: &NodeRequirements<'_>, position: usize) -> Option<FilterReason> {
+        let room = &self.fleet.rooms[position];
+        filter::resources(room, need)
+            .or_else(|| filter::pids(room, need, 0))
+            .or_else(|| {
+                filter::generic(room, need).map(|name| FilterReason::Generic(self.fleet.names.shared(name)))
+            })
+            .or_else(|| filter::host_ports(room, need, &self.ports))
     }
 
     /// Places the instance. The second value is whether previously rejected nodes may now be suitable.
@@ -324,14 +324,11 @@ impl<'a> Scheduler<'a> {
         if work.need.asks.is_empty() {
             return Some(Vec::new());
         }
-        let chosen = match (&self.mix, work.need.strategy) {
-            (Some(mix), PlacementStrategy::Balanced) => {
-                mix.choose(&self.fleet.rooms[position], &work.need, self.fleet.largest())?.1
-            }
-            _ => {
-                let room = &self.fleet.rooms[position];
-                let choose = |ask: &device::DeviceDemand| room.bank(ask.name)?.choose(ask);
-                work.need.asks.iter().map(choose).collect::<Option<_>>()?
+        let room = &self.fleet.rooms[position];
+        let chosen = match self.mix.as_ref().filter(|_| work.need.strategy == PlacementStrategy::Balanced) {
+            Some(mix) => mix.choose(room, &work.need, self.fleet.largest)?.1,
+            None => {
+                work.need.asks.iter().map(|ask| room.bank(ask.name)?.choose(ask)).collect::<Option<_>>()?
             }
         };
         let mut shares = Vec::new();

@@ -126,15 +126,10 @@ impl NodeDevices {
 
     /// The suitable devices with the least free capacity.
     pub(super) fn choose(&self, ask: &DeviceDemand) -> Option<Vec<u16>> {
-        let mut suiting: Vec<(u16, u16)> = (0u16..)
-            .zip(&self.devices)
-            .filter(|(_, device)| ask.suits(**device))
-            .map(|(number, device)| (device.free, number))
-            .collect();
+        let suiting = (0u16..).zip(&self.devices).filter(|(_, device)| ask.suits(**device));
+        let mut suiting: Vec<_> = suiting.map(|(number, device)| (device.free, number)).collect();
         suiting.sort_unstable();
-        suiting.truncate(usize::from(ask.count));
-        let chosen: Vec<_> = suiting.into_iter().map(|(_, number)| number).collect();
-        (chosen.len() == usize::from(ask.count)).then_some(chosen)
+        Some(suiting.get(..usize::from(ask.count))?.iter().map(|(_, number)| *number).collect())
     }
 
     pub(super) fn take(&mut self, devices: &[u16], millis: u16) {

@@ -89,11 +89,11 @@ impl<'a> Scheduler<'a> {
         let work = self.work(group);
         let item = group.items.first();
         let mut removed = BTreeMap::<FilterReason, FilteredNodes>::new();
-        for position in 0..self.fleet.rooms.len() {
-            let elsewhere = item.and_then(|item| self.belongs_elsewhere(item, position));
-            if let Some(refusal) = elsewhere.or_else(|| self.refusal(&work, position)) {
-                note(&mut removed, refusal, self.name(position));
-            }
+        for (position, refusal) in self.refusals(&work, item) {
+            let empty = FilteredNodes { reason: refusal.to_string(), nodes: 0, examples: Vec::new() };
+            let entry = removed.entry(refusal).or_insert(empty);
+            entry.nodes += 1;
+            entry.examples.extend((entry.nodes <= MAX_EXAMPLES).then(|| self.name(position).to_owned()));
         }
         let mut removed: Vec<_> = removed.into_values().collect();
         removed.sort_by(|a, b| b.nodes.cmp(&a.nodes).then_with(|| a.reason.cmp(&b.reason)));
@@ -113,6 +113,18 @@ impl<'a> Scheduler<'a> {
         }
     }
 
+    /// The positions of the nodes that cannot take the instance, each with the reason.
+    pub(super) fn refusals(
+        &self,
+        work: &GroupContext<'_>,
+        item: Option<&PlacementItem>,
+    ) -> impl Iterator<Item = (usize, FilterReason)> {
+        (0..self.fleet.rooms.len()).filter_map(move |position| {
+            let elsewhere = item.and_then(|item| self.belongs_elsewhere(item, position));
+            Some((position, elsewhere.or_else(|| self.refusal(work, position))?))
+        })
+    }
+
     /// Positions in the order in which they would be taken, each as if the ones before it did not exist.
     fn order(&mut self, work: &GroupContext<'a>, item: Option<&PlacementItem>, most: usize) -> Vec<usize> {
         if let Some(node) = item.and_then(|item| item.pinned) {
@@ -122,16 +134,13 @@ impl<'a> Scheduler<'a> {
         let failed_on = item.map_or(&[][..], |item| &item.failed_on);
         let mut ranking = self.rank(work, usize::MAX);
         let ranked = std::iter::from_fn(|| self.best(work, &mut ranking, failed_on));
-        let may_run = |position: &usize| item.is_none_or(|item| !self.has_former_copy(item, *position));
+        let may_run =
+            |position: &usize| item.is_none_or(|item| self.belongs_elsewhere(item, *position).is_none());
         ranked.filter(may_run).take(most).collect()
     }
 
-    fn has_former_copy(&self, item: &PlacementItem, position: usize) -> bool {
-        item.former_copies.contains(&self.fleet.rooms[position].node.id)
-    }
-
     pub(super) fn belongs_elsewhere(&self, item: &PlacementItem, position: usize) -> Option<FilterReason> {
-        if self.has_former_copy(item, position) {
+        if item.former_copies.contains(&self.fleet.rooms[position].node.id) {
             return Some(FilterReason::FormerCopy);
         }
         let own = item.pinned.filter(|own| self.fleet.rooms[position].node.id != *own)?;
@@ -164,15 +173,5 @@ impl<'a> Scheduler<'a> {
             instances: score.instances,
             behind: String::new(),
         }
-    }
-}
-
-fn note(removed: &mut BTreeMap<FilterReason, FilteredNodes>, refusal: FilterReason, name: &str) {
-    let reason = refusal.to_string();
-    let entry =
-        removed.entry(refusal).or_insert_with(|| FilteredNodes { reason, nodes: 0, examples: Vec::new() });
-    entry.nodes += 1;
-    if entry.examples.len() < MAX_EXAMPLES {
-        entry.examples.push(name.to_owned());
     }
 }

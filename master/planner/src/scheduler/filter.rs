@@ -14,9 +14,7 @@ use skein_common::{
     service::{PortPublishing, Protocol},
 };
 
-use super::{
-    device::NameInterner, fleet::NodeCapacity, node_requirements::NodeRequirements, ports::HostPortAllocator,
-};
+use super::{fleet::NodeCapacity, node_requirements::NodeRequirements, ports::HostPortAllocator};
 
 /// Why a node cannot take an instance. Equally frequent reasons are reported in this order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,36 +58,13 @@ pub(super) enum FilterReason {
 pub(super) fn static_filters(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
     liveness(room)
         .or_else(|| availability(room))
-        .or_else(|| exclusive(room, need))
+        .or_else(|| {
+            room.node.untolerated_label(need.spec).map(|value| FilterReason::Exclusive(value.to_owned()))
+        })
         .or_else(|| constraints(room, need))
         .or_else(|| devices(room, need))
         .or_else(|| platform(room, need))
         .or_else(|| (need.routed && !room.routes).then_some(FilterReason::NoNetwork))
-}
-
-/// Filters for resources that are consumed while a group is placed.
-pub(super) fn capacity_filters(
-    room: &NodeCapacity<'_>,
-    need: &NodeRequirements<'_>,
-    ports: &HostPortAllocator<'_>,
-    names: &NameInterner,
-) -> Option<FilterReason> {
-    resources(room, need)
-        .or_else(|| pids(room, need, 0))
-        .or_else(|| generic(room, need, names))
-        .or_else(|| host_ports(room, need, ports))
-}
-
-/// Whether the node passes [`capacity_filters`].
-pub(super) fn has_room(
-    room: &NodeCapacity<'_>,
-    need: &NodeRequirements<'_>,
-    ports: &HostPortAllocator<'_>,
-) -> bool {
-    resources(room, need).is_none()
-        && pids(room, need, 0).is_none()
-        && need.asks.iter().all(|ask| room.bank(ask.name).is_some_and(|bank| bank.fits(ask)))
-        && (need.ports.is_empty() || host_ports(room, need, ports).is_none())
 }
 
 fn liveness(room: &NodeCapacity<'_>) -> Option<FilterReason> {
@@ -108,16 +83,12 @@ fn availability(room: &NodeCapacity<'_>) -> Option<FilterReason> {
     }
 }
 
-fn exclusive(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
-    need.excluded_by(room).map(|value| FilterReason::Exclusive(value.to_owned()))
-}
-
 fn constraints(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
-    if room.node.satisfies(need.constraints) {
+    if room.node.satisfies(&need.policy.constraints) {
         return None;
     }
     let fails = |constraint: &&Constraint| !room.node.satisfies([*constraint]);
-    let failing = need.constraints.iter().find(fails);
+    let failing = need.policy.constraints.iter().find(fails);
     Some(FilterReason::Constraint(failing.map(ToString::to_string).unwrap_or_default()))
 }
 
@@ -131,7 +102,7 @@ fn platform(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<Filt
     is_foreign.then(|| FilterReason::Platform(need.platform.to_owned()))
 }
 
-fn resources(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
+pub(super) fn resources(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
     room.free().lacking(need.reservation).map(FilterReason::Insufficient)
 }
 
@@ -143,13 +114,9 @@ pub(super) fn pids(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>, freed: 
     (counted && taken > most).then_some(FilterReason::Pids)
 }
 
-fn generic(
-    room: &NodeCapacity<'_>,
-    need: &NodeRequirements<'_>,
-    names: &NameInterner,
-) -> Option<FilterReason> {
-    let lacks = need.asks.iter().find(|ask| !room.bank(ask.name).is_some_and(|bank| bank.fits(ask)))?;
-    Some(FilterReason::Generic(names.shared(lacks.name)))
+/// The name of the devices that the node lacks.
+pub(super) fn generic(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<u32> {
+    need.asks.iter().find(|ask| !room.bank(ask.name).is_some_and(|bank| bank.fits(ask))).map(|ask| ask.name)
 }
 
 pub(super) fn host_ports(

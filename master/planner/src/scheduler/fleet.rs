@@ -73,7 +73,8 @@ pub(super) struct NodeTable<'a> {
     same_at: Vec<usize>,
     /// Positions in the order in which they changed.
     pub(super) changed: Vec<usize>,
-    largest: Resources,
+    /// The largest amount of each resource that any node has.
+    pub(super) largest: Resources,
     largest_bank: BTreeMap<u32, u64>,
     domains: BTreeMap<String, Rc<LabelDomains>>,
 }
@@ -83,8 +84,7 @@ impl<'a> NodeTable<'a> {
         let mut fleet = Self::default();
         for node in state.nodes() {
             let room = NodeCapacity::new(state, node, &mut fleet.names);
-            fleet.largest.cpu_millis = fleet.largest.cpu_millis.max(room.allocatable.cpu_millis);
-            fleet.largest.memory_bytes = fleet.largest.memory_bytes.max(room.allocatable.memory_bytes);
+            fleet.largest = fleet.largest.max_each(room.allocatable);
             for bank in &room.banks {
                 let largest = fleet.largest_bank.entry(bank.name).or_default();
                 *largest = (*largest).max(bank.capacity());
@@ -197,11 +197,6 @@ impl<'a> NodeTable<'a> {
         domains
     }
 
-    /// The largest amount of each resource that any node has.
-    pub(super) const fn largest(&self) -> Resources {
-        self.largest
-    }
-
     /// The highest process limit of all nodes; unlimited if one of them reports none.
     pub(super) fn max_pids(&self) -> u64 {
         let limits = self.rooms.iter().map(|room| room.node.description.pids);
@@ -210,11 +205,7 @@ impl<'a> NodeTable<'a> {
 
     /// The most devices that any node could offer for the request, if it were empty.
     pub(super) fn max_devices(&self, ask: &DeviceDemand) -> usize {
-        self.rooms
-            .iter()
-            .map(|room| room.bank(ask.name).map_or(0, |bank| bank.suiting(ask)))
-            .max()
-            .unwrap_or(0)
+        self.rooms.iter().filter_map(|room| Some(room.bank(ask.name)?.suiting(ask))).max().unwrap_or(0)
     }
 }
 
@@ -274,9 +265,6 @@ pub(super) fn scarcest_permille(part: Resources, whole: Resources) -> u32 {
 }
 
 fn permille(part: u64, whole: u64) -> u32 {
-    if part == 0 {
-        return 0;
-    }
     let value = u128::from(part) * 1000 / u128::from(whole.max(1));
     u32::try_from(value).unwrap_or(u32::MAX)
 }

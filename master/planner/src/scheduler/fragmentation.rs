@@ -26,6 +26,9 @@ const SIZE_EXPONENT: f64 = 0.25;
 /// Ties go to the emptier node, so that identical instances do not pile up where they cannot grow.
 const TIE: f64 = 5e-3;
 
+/// Identifies requirements that have the same cost on every node: CPU, memory and devices.
+pub(super) type ClassKey = (u64, u64, Vec<DeviceDemand>);
+
 #[derive(Clone, Default)]
 pub(super) struct WorkloadMix {
     classes: Vec<WorkloadClass>,
@@ -47,7 +50,7 @@ impl WorkloadMix {
         specs: impl Iterator<Item = (&'s ServiceSpec, u64)>,
         names: &mut NameInterner,
     ) -> Self {
-        let mut counts: BTreeMap<(u64, u64, Vec<DeviceDemand>), u64> = BTreeMap::new();
+        let mut counts: BTreeMap<ClassKey, u64> = BTreeMap::new();
         for (spec, count) in specs {
             let reservation = spec.resources.reservation;
             let asks = spec.placement.generic.iter().map(|request| names.ask(request)).collect();
@@ -55,11 +58,8 @@ impl WorkloadMix {
         }
         let mut counts: Vec<_> = counts.into_iter().collect();
         counts.sort_by(|(left, a), (right, b)| b.cmp(a).then_with(|| left.cmp(right)));
-        let is_plain = |(key, _): &(_, u64)| {
-            let (_, _, asks): &(u64, u64, Vec<DeviceDemand>) = key;
-            asks.is_empty()
-        };
-        let (plain, generic): (Vec<_>, Vec<_>) = counts.into_iter().partition(is_plain);
+        let (plain, generic): (Vec<_>, Vec<_>) =
+            counts.into_iter().partition(|((.., asks), _)| asks.is_empty());
         let mut classes = Vec::new();
         for mut counts in [plain, generic] {
             counts.truncate(MAX_CLASSES);
@@ -99,9 +99,8 @@ impl WorkloadMix {
 
     /// Brings the fragmentation of all nodes up to date.
     pub(super) fn refresh(&mut self, fleet: &NodeTable<'_>) {
-        let of = |mix: &Self, room: &NodeCapacity<'_>| {
-            mix.fragmentation(room.free(), &room.banks, fleet.largest())
-        };
+        let of =
+            |mix: &Self, room: &NodeCapacity<'_>| mix.fragmentation(room.free(), &room.banks, fleet.largest);
         if self.now.len() != fleet.rooms.len() {
             self.now = fleet.rooms.iter().map(|room| of(self, room)).collect();
         } else {
@@ -115,7 +114,7 @@ impl WorkloadMix {
     /// The increase in fragmentation; infinite if the instance does not fit.
     pub(super) fn cost(&self, fleet: &NodeTable<'_>, need: &NodeRequirements<'_>, position: usize) -> f64 {
         let room = &fleet.rooms[position];
-        let after = self.choose(room, need, fleet.largest());
+        let after = self.choose(room, need, fleet.largest);
         after.map_or(f64::INFINITY, |(after, _)| after - self.now[position] - fleet.slack[position] * TIE)
     }
 

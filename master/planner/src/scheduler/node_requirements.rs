@@ -2,18 +2,15 @@
 
 use skein_common::{
     Resources,
-    placement::{EXCLUSIVE_LABEL, PlacementPolicy, PlacementStrategy, constraint::Constraint},
+    placement::{PlacementPolicy, PlacementStrategy},
     service::{PortSpec, ServiceSpec},
 };
 
-use super::{
-    device::{DeviceDemand, NameInterner},
-    fleet::NodeCapacity,
-};
+use super::device::{DeviceDemand, NameInterner};
 
 pub(super) struct NodeRequirements<'a> {
     pub(super) reservation: Resources,
-    pub(super) constraints: &'a [Constraint],
+    pub(super) spec: &'a ServiceSpec,
     /// Set only if the group has a choice of nodes; see `Scheduler::required_devices`.
     pub(super) devices: Vec<&'a str>,
     /// The platform of the image; empty = unknown.
@@ -31,7 +28,7 @@ impl<'a> NodeRequirements<'a> {
     pub(super) fn of(spec: &'a ServiceSpec, default: PlacementStrategy, names: &mut NameInterner) -> Self {
         Self {
             reservation: spec.resources.reservation,
-            constraints: &spec.placement.constraints,
+            spec,
             devices: Vec::new(),
             platform: "",
             ports: &spec.ports,
@@ -45,26 +42,7 @@ impl<'a> NodeRequirements<'a> {
 
     /// Equal for requirements that pass the static filters on the same nodes.
     pub(super) fn static_filter_key(&self) -> String {
-        let mut key = String::from(if self.routed { "routed\n" } else { "" });
-        key.push_str(self.platform);
-        key.push('\n');
-        for constraint in self.constraints {
-            key.push_str(&constraint.to_string());
-            key.push('\n');
-        }
-        for device in &self.devices {
-            key.push_str(device);
-            key.push('\n');
-        }
-        for toleration in &self.policy.tolerations {
-            key.push('~');
-            key.push_str(toleration);
-        }
-        key
-    }
-
-    /// The value of the node's exclusive label, when it is not tolerated.
-    pub(super) fn excluded_by<'n>(&self, room: &NodeCapacity<'n>) -> Option<&'n str> {
-        room.node.label(EXCLUSIVE_LABEL).filter(|value| !self.policy.tolerates(value))
+        let PlacementPolicy { constraints, tolerations, .. } = self.policy;
+        format!("{:?}", (self.routed, self.platform, constraints, &self.devices, tolerations))
     }
 }

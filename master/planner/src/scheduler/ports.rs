@@ -41,9 +41,10 @@ impl<'a> HostPortAllocator<'a> {
 
     /// Whether enough dynamic ports are free for the specs that need one.
     pub(super) fn has_dynamic(&self, address: &str, wanted: &[PortSpec]) -> bool {
-        let used = self.state.host_port_count(address) + self.taken.get(address).map_or(0, BTreeSet::len);
+        let used = || self.state.host_port_count(address) + self.taken.get(address).map_or(0, BTreeSet::len);
         // Nearly always true, and cheap: it assumes that all ports in use are in the dynamic range.
-        used + wanted.len() <= usize::from(DYNAMIC_COUNT)
+        wanted.is_empty()
+            || used() + wanted.len() <= usize::from(DYNAMIC_COUNT)
             || [Protocol::Tcp, Protocol::Udp].into_iter().all(|protocol| {
                 let needed =
                     wanted.iter().filter(|port| port.protocol == protocol && is_dynamic(port)).count();

@@ -79,8 +79,10 @@ pub(super) struct PreemptionState<'a> {
     promised: BTreeMap<usize, u8>,
     /// Lowest priority of all services; looked up when an instance does not fit.
     least_important: Option<u8>,
-    is_spared: Option<fn(&ClusterState, &Instance) -> bool>,
+    is_spared: Option<SparingRule>,
 }
+
+type SparingRule = fn(&ClusterState, &Instance) -> bool;
 
 /// Lower is better: the highest priority among the victims, their number, and the position.
 type VictimSetCost = (u8, usize, usize);
@@ -96,7 +98,7 @@ impl<'a> Scheduler<'a> {
 
     /// Protects the instances for which `is_spared` is true from preemption.
     #[must_use]
-    pub fn sparing(mut self, is_spared: fn(&ClusterState, &Instance) -> bool) -> Self {
+    pub fn sparing(mut self, is_spared: SparingRule) -> Self {
         self.preemptions.is_spared = Some(is_spared);
         self
     }
@@ -149,12 +151,8 @@ impl<'a> Scheduler<'a> {
     fn threshold(&mut self, group: &PlacementGroup<'a>) -> Option<u8> {
         let threshold = self.max_victim_priority(group.spec.placement.priority)?;
         if self.preemptions.candidates.is_empty() {
-            self.preemptions.candidates = candidates(self.state, &self.fleet);
-            if let Some(is_spared) = self.preemptions.is_spared {
-                for there in &mut self.preemptions.candidates {
-                    there.retain(|candidate| !is_spared(self.state, candidate.instance));
-                }
-            }
+            let is_spared = self.preemptions.is_spared.unwrap_or(|_, _| false);
+            self.preemptions.candidates = candidates(self.state, &self.fleet, is_spared);
             let services = self.preemptions.candidates.iter().flatten().map(|c| c.instance.service);
             let services: BTreeSet<_> = services.collect();
             let gone = &self.preemptions.gone;
@@ -172,12 +170,8 @@ impl<'a> Scheduler<'a> {
         wanted: usize,
         positions: impl Iterator<Item = usize>,
     ) -> Vec<Preemption> {
-        let mut heap = BinaryHeap::new();
-        for position in positions {
-            if let Some((key, _)) = self.helpful_victims(work, threshold, position) {
-                heap.push(Reverse(key));
-            }
-        }
+        let costs = positions.filter_map(|position| self.helpful_victims(work, threshold, position));
+        let mut heap: BinaryHeap<_> = costs.map(|(key, _)| Reverse(key)).collect();
         let mut found = Vec::new();
         while found.len() < wanted {
             let Some(Reverse(key)) = heap.pop() else { break };
@@ -217,16 +211,7 @@ impl<'a> Scheduler<'a> {
             if self.preemptions.promised.contains_key(&position) {
                 return false;
             }
-            let room = &self.fleet.rooms[position];
-            let leaving = self.state.instances_on(room.node.id);
-            let leaving = leaving.filter(|i| i.occupies().is_some() && i.desired > DesiredState::Run);
-            let (mut freed, mut devices) = (FreedResources::default(), Vec::new());
-            for instance in leaving {
-                if let Some(spec) = self.state.spec_of(instance) {
-                    freed = freed.and(FreedResources::by(instance, spec));
-                    devices.extend(instance.devices.iter());
-                }
-            }
+            let (freed, devices) = self.freed_by(position, |one, _| one.desired > DesiredState::Run);
             let frees = freed != FreedResources::default() || !devices.is_empty();
             frees && self.would_fit(&work.need, position, freed, devices.into_iter())
         };
@@ -234,6 +219,22 @@ impl<'a> Scheduler<'a> {
         let stopping = self.state.stopping_nodes();
         let known = stopping.filter_map(|node| self.fleet.position(node));
         known.filter(|position| work.eligible.contains(*position)).filter(fits).take(wanted).collect()
+    }
+
+    /// What the instances on the node that `leaves` selects would free.
+    pub(super) fn freed_by(
+        &self,
+        position: usize,
+        leaves: impl Fn(&Instance, &ServiceSpec) -> bool,
+    ) -> (FreedResources, Vec<&'a DeviceShare>) {
+        let (state, mut freed, mut devices) = (self.state, FreedResources::default(), Vec::new());
+        let there = state.instances_on(self.fleet.rooms[position].node.id);
+        for instance in there.filter(|one| one.occupies().is_some()) {
+            let Some(spec) = state.spec_of(instance).filter(|spec| leaves(instance, spec)) else { continue };
+            freed = freed.and(FreedResources::by(instance, spec));
+            devices.extend(&instance.devices);
+        }
+        (freed, devices)
     }
 
     pub(super) fn would_fit<'d>(
@@ -298,11 +299,9 @@ impl<'a> Scheduler<'a> {
         let mut chosen: Vec<VictimCandidate<'a>> = Vec::new();
         let mut freed = FreedResources::default();
         let mut taken: BTreeMap<ServiceId, u32> = BTreeMap::new();
-        let mut fits = false;
-        for candidate in &self.preemptions.candidates[position] {
-            if candidate.priority > threshold {
-                break;
-            }
+        let mut candidates = self.preemptions.candidates[position].iter();
+        loop {
+            let candidate = candidates.next().filter(|one| one.priority <= threshold)?;
             let service = candidate.instance.service;
             let used = taken.entry(service).or_default();
             if self.preemptions.gone.contains(&candidate.instance.id) || *used >= self.budget(service) {
@@ -311,13 +310,9 @@ impl<'a> Scheduler<'a> {
             *used += 1;
             freed = freed.and(candidate.frees);
             chosen.push(candidate.clone());
-            fits = self.would_fit(&work.need, position, freed, devices(&chosen, None));
-            if fits {
+            if self.would_fit(&work.need, position, freed, devices(&chosen, None)) {
                 break;
             }
-        }
-        if !fits {
-            return None;
         }
         // Spare the victims that are not needed, highest priority first.
         for number in (0..chosen.len()).rev() {
@@ -357,10 +352,13 @@ fn devices<'c, 'a>(
 }
 
 /// All instances that are to keep running, by the position of their node.
-fn candidates<'a>(state: &'a ClusterState, fleet: &NodeTable<'_>) -> Vec<Vec<VictimCandidate<'a>>> {
-    let mut all: Vec<Vec<VictimCandidate<'a>>> = Vec::new();
-    all.resize_with(fleet.rooms.len(), Vec::new);
-    for instance in state.instances().filter(|instance| instance.is_live()) {
+fn candidates<'a>(
+    state: &'a ClusterState,
+    fleet: &NodeTable<'_>,
+    is_spared: SparingRule,
+) -> Vec<Vec<VictimCandidate<'a>>> {
+    let mut all = vec![Vec::new(); fleet.rooms.len()];
+    for instance in state.instances().filter(|one| one.is_live() && !is_spared(state, one)) {
         let Some(position) = instance.occupies().and_then(|node| fleet.position(node)) else { continue };
         let Some(spec) = state.spec_of(instance) else { continue };
         all[position].push(VictimCandidate {
@@ -389,12 +387,8 @@ fn budget(state: &ClusterState, service: ServiceId, gone: &BTreeSet<InstanceId>)
         instance.is_live() && !state.is_out_of_reach(instance) && !gone.contains(&instance.id)
     };
     let live = state.instances_of(service.id).filter(stays);
-    let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-    let (mut there, mut ready) = (0, 0);
-    for instance in live {
-        there += 1;
-        ready += usize::from(instance.is_ready());
-    }
-    let wanted = service.wanted_replicas().unwrap_or_else(|| count(there));
-    service.spec.max_unavailable(wanted).saturating_sub(wanted.saturating_sub(count(ready)))
+    let (there, ready) =
+        live.fold((0, 0), |(there, ready), one| (there + 1, ready + u32::from(one.is_ready())));
+    let wanted = service.wanted_replicas().unwrap_or(there);
+    service.spec.max_unavailable(wanted).saturating_sub(wanted.saturating_sub(ready))
 }

@@ -8,11 +8,7 @@ use std::collections::BTreeSet;
 
 use skein_common::{NodeId, ServiceId, instance::DesiredState, service::ServiceSpec};
 
-use super::{
-    Scheduler, filter,
-    node_requirements::NodeRequirements,
-    preempt::{FreedResources, priority},
-};
+use super::{Scheduler, filter, node_requirements::NodeRequirements, preempt::priority};
 
 impl<'a> Scheduler<'a> {
     /// Positions of these nodes, and of all nodes that share an address with them.
@@ -35,25 +31,17 @@ impl<'a> Scheduler<'a> {
         }
         let need = NodeRequirements::of(spec, self.strategy, &mut self.fleet.names);
         let yielding = self.max_victim_priority(policy.priority);
+        // Whether it would fit without the instances that are stopping or have a priority of at most `most`.
+        let would_take = |position, most| {
+            let (freed, devices) = self.freed_by(position, |one, spec| {
+                one.desired > DesiredState::Run || priority(self.state, one, spec) <= most
+            });
+            self.would_fit(&need, position, freed, devices.into_iter())
+        };
         near.iter().any(|position| {
-            let room = &self.fleet.rooms[*position];
-            filter::static_filters(room, &need).is_none()
-                && (filter::capacity_filters(room, &need, &self.ports, &self.fleet.names).is_none()
-                    || yielding.is_some_and(|most| self.would_take(&need, *position, most)))
+            filter::static_filters(&self.fleet.rooms[*position], &need).is_none()
+                && (self.lack_of_capacity(&need, *position).is_none()
+                    || yielding.is_some_and(|most| would_take(*position, most)))
         })
-    }
-
-    /// Whether an instance would fit without the instances that are stopping or have a priority of at most `most`.
-    fn would_take(&self, need: &NodeRequirements<'_>, position: usize, most: u8) -> bool {
-        let there = self.state.instances_on(self.fleet.rooms[position].node.id);
-        let (mut freed, mut devices) = (FreedResources::default(), Vec::new());
-        for instance in there.filter(|instance| instance.occupies().is_some()) {
-            let Some(spec) = self.state.spec_of(instance) else { continue };
-            if instance.desired > DesiredState::Run || priority(self.state, instance, spec) <= most {
-                freed = freed.and(FreedResources::by(instance, spec));
-                devices.extend(instance.devices.iter());
-            }
-        }
-        self.would_fit(need, position, freed, devices.into_iter())
     }
 }

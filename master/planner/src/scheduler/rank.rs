@@ -15,7 +15,7 @@ use std::{
 use skein_common::{NodeId, placement::PlacementStrategy};
 
 use super::{
-    PlacementItem, Scheduler, filter,
+    PlacementItem, Scheduler,
     score::{RankingScore, StrategyCost},
     topology::DomainTuple,
     work::GroupContext,
@@ -44,31 +44,18 @@ pub(super) struct DomainBucket {
     heap: BinaryHeap<Reverse<(RankingScore, usize)>>,
 }
 
-/// A node where the slot failed, with the number of failures and the latest of them.
-struct FailedOnNode {
-    failures: usize,
-    latest: Option<usize>,
-    score: RankingScore,
-    bucket: usize,
-    position: usize,
-}
-
 impl Scheduler<'_> {
     pub(super) fn rank(&mut self, work: &GroupContext<'_>, items: usize) -> NodeRanking {
-        if work.need.strategy == PlacementStrategy::Balanced {
-            self.refresh_costs(work);
-        }
+        self.update_costs(work);
         if items < FEW && work.topology.is_plain() {
             self.fleet.keep_order();
             return NodeRanking::Scan;
         }
         let price = self.price(work);
         let mut by_tuple: BTreeMap<DomainTuple, Vec<Reverse<(RankingScore, usize)>>> = BTreeMap::new();
-        for position in work.eligible.positions.iter().copied() {
-            if self.has_room(work, position) {
-                let score = self.score(work, price, position);
-                by_tuple.entry(work.topology.tuple(position)).or_default().push(Reverse((score, position)));
-            }
+        for position in work.eligible.positions.iter().copied().filter(|one| self.has_room(work, *one)) {
+            let score = self.score(work, price, position);
+            by_tuple.entry(work.topology.tuple(position)).or_default().push(Reverse((score, position)));
         }
         let bucket = |(tuple, nodes): (DomainTuple, Vec<_>)| DomainBucket { tuple, heap: nodes.into() };
         NodeRanking::Buckets { buckets: by_tuple.into_iter().map(bucket).collect(), blocked: Vec::new() }
@@ -81,11 +68,11 @@ impl Scheduler<'_> {
             && !self.is_promised(position, need)
             && (work.required_memory == 0 || self.fleet.rooms[position].has_memory(work.required_memory))
             && (need.asks.is_empty() && need.ports.is_empty() && need.pids == 0
-                || filter::has_room(&self.fleet.rooms[position], need, &self.ports))
+                || self.lack_of_capacity(need, position).is_none())
     }
 
     pub(super) fn price(&self, work: &GroupContext<'_>) -> StrategyCost<'_> {
-        let balanced = self.costs.get(&work.class).map_or(&[][..], |costs| costs.values());
+        let balanced = self.costs.get(&work.class).map_or(&[][..], |costs| &costs.values);
         StrategyCost::of(work.need.strategy, &self.fleet, balanced)
     }
 
@@ -201,15 +188,8 @@ impl Scheduler<'_> {
         });
         possible.min_by_key(|position| {
             let failures = failures(&item.failed_on, self.fleet.rooms[*position].node.id);
-            let (score, wish) = (
-                self.score(work, price, *position),
-                work.topology.label_preference_score(&work.topology.tuple(*position)),
-            );
-            (
-                failures,
-                RankingScore { cost: score.cost - self.weights.constraints * wish, ..score },
-                *position,
-            )
+            let score = self.score(work, price, *position);
+            (failures, self.with_labels(work, score, &work.topology.tuple(*position)), *position)
         })
     }
 
@@ -220,7 +200,8 @@ impl Scheduler<'_> {
         blocked: &mut Vec<usize>,
         failed_on: &[NodeId],
     ) -> Option<usize> {
-        let mut aside: Vec<FailedOnNode> = Vec::new();
+        // The nodes where the slot has failed, with the number of failures and the latest of them.
+        let mut aside = Vec::new();
         let mut found = None;
         while let Some(bucket) = self.best_bucket(work, buckets) {
             let Some(Reverse((score, position))) = buckets[bucket].heap.pop() else { break };
@@ -236,13 +217,13 @@ impl Scheduler<'_> {
                 found = Some(position);
                 break;
             }
-            aside.push(FailedOnNode { failures, latest, score, bucket, position });
+            aside.push((failures, latest, score, position, bucket));
         }
-        aside.sort_by_key(|aside| (aside.failures, aside.latest, aside.score, aside.position));
+        aside.sort_unstable();
         let mut aside = aside.into_iter();
-        let found = found.or_else(|| aside.next().map(|aside| aside.position));
-        for aside in aside {
-            buckets[aside.bucket].heap.push(Reverse((aside.score, aside.position)));
+        let found = found.or_else(|| aside.next().map(|(.., position, _)| position));
+        for (.., score, position, bucket) in aside {
+            buckets[bucket].heap.push(Reverse((score, position)));
         }
         found
     }
@@ -251,19 +232,18 @@ impl Scheduler<'_> {
         if let [only] = buckets {
             return (!only.heap.is_empty() && work.topology.admits(&only.tuple)).then_some(0);
         }
-        let mut best: Option<(RankingScore, usize, usize)> = None;
-        for (number, bucket) in buckets.iter().enumerate() {
-            let Some(Reverse((score, position))) = bucket.heap.peek() else { continue };
-            if !work.topology.admits(&bucket.tuple) {
-                continue;
-            }
-            let wish = work.topology.label_preference_score(&bucket.tuple);
-            let score = RankingScore { cost: score.cost - self.weights.constraints * wish, ..*score };
-            if best.is_none_or(|(least, least_position, _)| (score, *position) < (least, least_position)) {
-                best = Some((score, *position, number));
-            }
-        }
-        best.map(|(.., number)| number)
+        let open = buckets.iter().enumerate().filter_map(|(number, bucket)| {
+            let Reverse((score, position)) =
+                bucket.heap.peek().filter(|_| work.topology.admits(&bucket.tuple))?;
+            Some((self.with_labels(work, *score, &bucket.tuple), *position, number))
+        });
+        open.min().map(|(.., number)| number)
+    }
+
+    /// Adds the soft rules over labels to the score of a node in these domains.
+    fn with_labels(&self, work: &GroupContext<'_>, score: RankingScore, tuple: &[u32]) -> RankingScore {
+        let wish = work.topology.label_preference_score(tuple);
+        RankingScore { cost: score.cost - self.weights.constraints * wish, ..score }
     }
 
     /// Puts a node back after it has changed, and nodes that were blocked by a rule if they may now be suitable
@@ -292,9 +272,6 @@ impl Scheduler<'_> {
 }
 
 fn failures(failed_on: &[NodeId], node: NodeId) -> (usize, Option<usize>) {
-    if failed_on.is_empty() {
-        return (0, None);
-    }
     let failures = failed_on.iter().filter(|failed| **failed == node).count();
     (failures, failed_on.iter().rposition(|failed| *failed == node))
 }

@@ -25,7 +25,7 @@ use skein_common::{
 
 use super::{
     PlacementGroup, Scheduler,
-    fleet::{LabelDomains, NONE, scarcest_permille},
+    fleet::{LabelDomains, NONE, NodeCapacity, scarcest_permille},
     work::{GroupContext, count},
 };
 
@@ -116,36 +116,24 @@ impl<'a> Scheduler<'a> {
     /// Returns the moves that can start now, in the order in which they should start.
     pub fn find_moves(&mut self, services: &[ServiceInstances<'a>], pace: MoveLimits) -> Vec<RebalanceMove> {
         let mut field = self.node_loads(services);
-        let mut sides: Vec<ServiceMoves<'a>> = Vec::new();
-        for service in services.iter().filter(|service| service.budget > 0) {
-            sides.push(self.service_moves(service));
-        }
+        let mut sides =
+            Vec::from_iter(services.iter().filter(|one| one.budget > 0).map(|one| self.service_moves(one)));
         let mut shifts = Vec::new();
-        match pace.goal {
-            RebalanceGoal::Even => {
-                for side in &mut sides {
-                    while shifts.len() < pace.most
-                        && side.budget > 0
-                        && let Some(found) = self.spread(side, &field, pace.min_gain_percent, |_, _| true)
-                    {
-                        shifts.push(self.commit(side, &mut field, found));
-                    }
-                }
-                while shifts.len() < pace.most
-                    && let Some((side, found)) = self.even(&sides, &field, pace)
-                    && let Some(side) = sides.get_mut(side)
-                {
-                    shifts.push(self.commit(side, &mut field, found));
-                }
+        for side in sides.iter_mut().filter(|_| pace.goal == RebalanceGoal::Even) {
+            while shifts.len() < pace.most
+                && side.budget > 0
+                && let Some(found) = self.spread(side, &field, pace.min_gain_percent, |_, _| true)
+            {
+                shifts.push(self.commit(side, &mut field, found));
             }
-            RebalanceGoal::Consolidate => {
-                while shifts.len() < pace.most
-                    && let Some((side, found)) = self.empty(services, &sides, &field)
-                    && let Some(side) = sides.get_mut(side)
-                {
-                    shifts.push(self.commit(side, &mut field, found));
-                }
-            }
+        }
+        while shifts.len() < pace.most {
+            let next = match pace.goal {
+                RebalanceGoal::Even => self.even(&sides, &field, pace),
+                RebalanceGoal::Consolidate => self.empty(services, &sides, &field),
+            };
+            let Some((side, found)) = next else { break };
+            shifts.push(self.commit(&mut sides[side], &mut field, found));
         }
         shifts
     }
@@ -207,6 +195,12 @@ impl<'a> Scheduler<'a> {
         from != to && self.has_room(&side.work, to) && side.work.topology.admits_move(Some(from), to, same)
     }
 
+    /// Such a move must also improve the first spread that it changes, or change none.
+    fn admits_for_load(&self, side: &ServiceMoves<'_>, from: usize, to: usize) -> bool {
+        let change = || side.keys.iter().map(|key| key.change(from, to)).find(|change| *change != 0);
+        side.work.eligible.contains(to) && change().is_none_or(|one| one < 0) && self.admits(side, from, to)
+    }
+
     /// Whether the node can take an instance of this size without becoming overloaded.
     fn fits(&self, field: &NodeLoads, to: usize, size: Resources) -> bool {
         self.fleet.rooms[to].expected.is_none() || self.load(field, to, size) <= 1_000
@@ -264,22 +258,14 @@ impl<'a> Scheduler<'a> {
     ) -> Option<(usize, FoundMove)> {
         let there = Resources::ZERO;
         let mut by_load: Vec<usize> =
-            (0..self.fleet.rooms.len()).filter(|n| self.is_eligible_for_moves(*n)).collect();
-        by_load.sort_by_key(|n| (Reverse(self.load(field, *n, there)), *n));
-        for from in by_load.iter().copied().take(MAX_TRIES) {
+            (0..self.fleet.rooms.len()).filter(|n| self.fleet.rooms[*n].node.takes_instances()).collect();
+        [false, true].into_iter().find_map(|light| {
+            let count = |n: usize| if light { field.light[n] } else { 0 };
+            by_load.sort_by_key(|n| (Reverse(count(*n)), Reverse(self.load(field, *n, there)), *n));
             let targets = by_load.iter().rev().copied();
-            if let Some(found) = self.relieve(sides, field, pace, from, targets, false) {
-                return Some(found);
-            }
-        }
-        by_load.sort_by_key(|n| (Reverse(field.light[*n]), Reverse(self.load(field, *n, there)), *n));
-        for from in by_load.iter().copied().take(MAX_TRIES) {
-            let targets = by_load.iter().rev().copied();
-            if let Some(found) = self.relieve(sides, field, pace, from, targets, true) {
-                return Some(found);
-            }
-        }
-        None
+            let mut sources = by_load.iter().take(MAX_TRIES);
+            sources.find_map(|from| self.relieve(sides, field, pace, *from, targets.clone(), light))
+        })
     }
 
     /// The best move away from this node: of an instance without a reservation (`light`), or of one with a reservation.
@@ -304,10 +290,7 @@ impl<'a> Scheduler<'a> {
                 continue;
             };
             let targets = targets.clone().filter(|to| {
-                side.work.eligible.contains(*to)
-                    && side.keeps(from, *to)
-                    && self.admits(side, from, *to)
-                    && self.fits(field, *to, side.sizes[replica])
+                self.admits_for_load(side, from, *to) && self.fits(field, *to, side.sizes[replica])
             });
             for to in targets.take(MAX_TRIES) {
                 let Some((gain_percent, reason)) =
@@ -344,12 +327,8 @@ impl<'a> Scheduler<'a> {
             scarcest_permille(field.sizes[from].saturating_sub(wanted), self.fleet.rooms[from].allocatable);
         let there = self.load(field, to, wanted);
         let gain = here.checked_sub(left.max(there))? / 10;
-        let reason = format!(
-            "balances load: {} % here, {} % there",
-            here / 10,
-            self.load(field, to, Resources::ZERO) / 10
-        );
-        Some((gain, reason))
+        let before = self.load(field, to, Resources::ZERO);
+        Some((gain, format!("balances load: {} % here, {} % there", here / 10, before / 10)))
     }
 
     /// A move off the emptiest node whose instances all fit on other nodes.
@@ -361,16 +340,10 @@ impl<'a> Scheduler<'a> {
     ) -> Option<(usize, FoundMove)> {
         let there = Resources::ZERO;
         let mut nodes: Vec<usize> = (0..self.fleet.rooms.len())
-            .filter(|n| field.there[*n] > 0 && self.is_eligible_for_moves(*n))
+            .filter(|n| field.there[*n] > 0 && self.fleet.rooms[*n].node.takes_instances())
             .collect();
         nodes.sort_by_key(|n| (self.load(field, *n, there), field.there[*n], *n));
-        for (rank, from) in nodes.iter().copied().enumerate() {
-            let fuller = nodes.get(rank + 1..).unwrap_or_default();
-            if let Some(found) = self.vacate(services, sides, field, from, fuller) {
-                return Some(found);
-            }
-        }
-        None
+        (0..nodes.len()).find_map(|rank| self.vacate(services, sides, field, nodes[rank], &nodes[rank + 1..]))
     }
 
     /// The first move off the node, if everything on it fits on the `fuller` nodes.
@@ -400,22 +373,16 @@ impl<'a> Scheduler<'a> {
             let wanted = sides[*side].sizes[*replica];
             (Reverse((wanted.memory_bytes, wanted.cpu_millis)), *side, *replica)
         });
-        let mut free: BTreeMap<usize, Resources> = fuller
-            .iter()
-            .map(|to| {
-                let room = &self.fleet.rooms[*to];
-                (*to, room.allocatable.saturating_sub(room.expected.unwrap_or(room.reserved)))
-            })
-            .collect();
+        let free_on =
+            |room: &NodeCapacity<'_>| room.allocatable.saturating_sub(room.expected.unwrap_or(room.reserved));
+        let mut free = BTreeMap::from_iter(fuller.iter().map(|to| (*to, free_on(&self.fleet.rooms[*to]))));
         let mut first = None;
         for (number, replica) in leaving {
             let side = sides.get(number)?;
             // The fullest node first.
             let to = fuller.iter().rev().copied().find(|to| {
                 free.get(to).is_some_and(|free| free.lacking(side.sizes[replica]).is_none())
-                    && side.work.eligible.contains(*to)
-                    && side.keeps(from, *to)
-                    && self.admits(side, from, *to)
+                    && self.admits_for_load(side, from, *to)
             })?;
             if let Some(free) = free.get_mut(&to) {
                 *free = free.saturating_sub(side.sizes[replica]);
@@ -461,12 +428,6 @@ impl<'a> Scheduler<'a> {
     fn load(&self, field: &NodeLoads, position: usize, more: Resources) -> u32 {
         scarcest_permille(field.sizes[position].saturating_add(more), self.fleet.rooms[position].allocatable)
     }
-
-    /// Whether instances may be moved to and from the node.
-    fn is_eligible_for_moves(&self, position: usize) -> bool {
-        let node = self.fleet.rooms[position].node;
-        node.takes_instances()
-    }
 }
 
 impl NodeLoads {
@@ -493,11 +454,6 @@ impl ServiceMoves<'_> {
     /// The first spread that the move changes, if the move improves it.
     fn improves(&self, from: usize, to: usize) -> Option<&SpreadKey> {
         self.keys.iter().find(|key| key.change(from, to) != 0).filter(|key| key.change(from, to) < 0)
-    }
-
-    /// Whether the move improves the first spread that it changes, or changes none.
-    fn keeps(&self, from: usize, to: usize) -> bool {
-        self.keys.iter().map(|key| key.change(from, to)).find(|change| *change != 0).is_none_or(|c| c < 0)
     }
 
     /// Whether the spread could improve at all. The check is cheap, and is sometimes true although no move helps.

@@ -38,6 +38,13 @@ enum DomainScope {
     Label(usize),
 }
 
+impl DomainScope {
+    /// `None` = each node is a domain of its own.
+    fn in_tuple(self, tuple: &[u32]) -> Option<u32> {
+        if let Self::Label(label) = self { Some(tuple[label]) } else { None }
+    }
+}
+
 struct DomainCounts {
     scope: DomainScope,
     by_domain: Vec<u32>,
@@ -195,11 +202,9 @@ impl TopologyRules {
     /// Updates the counts after an instance of the group was placed there. Returns whether a node that was previously
     /// rejected may now be suitable.
     pub(super) fn placed(&mut self, position: usize) -> bool {
-        let domains: Vec<u32> = self.labels.iter().map(|domains| domains.of[position]).collect();
-        let domain_of = |scope| match scope {
-            DomainScope::Node => position,
-            DomainScope::Label(label) => domains[label] as usize,
-        };
+        let domains = self.tuple(position);
+        let domain_of =
+            |scope: DomainScope| scope.in_tuple(&domains).map_or(position, |domain| domain as usize);
         let mut frees = false;
         for spread in &mut self.spreads {
             let least = spread.least();
@@ -230,23 +235,20 @@ impl TopologyRules {
 
     /// Whether the label rules allow an instance in these domains.
     pub(super) fn admits(&self, tuple: &[u32]) -> bool {
-        let spread = |spread: &HardSpread| match spread.count.scope {
-            DomainScope::Node => true,
-            DomainScope::Label(label) => spread.admits(tuple[label]),
-        };
-        let near = |affinity: &AffinityCounts| match affinity.count.scope {
-            DomainScope::Node => true,
-            DomainScope::Label(label) => affinity.admits(tuple[label]),
-        };
-        self.spreads.iter().all(spread) && self.affinities.iter().all(near)
+        let domain = |count: &DomainCounts| count.scope.in_tuple(tuple);
+        self.spreads.iter().all(|one| domain(&one.count).is_none_or(|domain| one.admits(None, domain)))
+            && self
+                .affinities
+                .iter()
+                .all(|one| domain(&one.count).is_none_or(|domain| one.admits(None, domain)))
     }
 
     /// Whether the per-node rules allow an instance on this node.
     pub(super) fn admits_node(&self, position: usize, same: u32) -> bool {
         let domain = u32::try_from(position).unwrap_or(NONE);
         self.max_per_node.is_none_or(|most| same < most)
-            && self.spreads.iter().all(|s| s.count.scope != DomainScope::Node || s.admits(domain))
-            && self.affinities.iter().all(|a| a.count.scope != DomainScope::Node || a.admits(domain))
+            && self.spreads.iter().all(|s| s.count.scope != DomainScope::Node || s.admits(None, domain))
+            && self.affinities.iter().all(|a| a.count.scope != DomainScope::Node || a.admits(None, domain))
     }
 
     /// Whether the rules allow a move from one node to another that has `same` instances of the service. The counts
@@ -256,28 +258,22 @@ impl TopologyRules {
         self.max_per_node.is_none_or(|most| same < most)
             && self.spreads.iter().all(|spread| {
                 let scope = spread.count.scope;
-                spread.admits_from(leaves(scope), self.domain(scope, to))
+                spread.admits(leaves(scope), self.domain(scope, to))
             })
             && self.affinities.iter().all(|affinity| {
                 let scope = affinity.count.scope;
-                affinity.admits_from(leaves(scope).filter(|_| affinity.own), self.domain(scope, to))
+                affinity.admits(leaves(scope).filter(|_| affinity.own), self.domain(scope, to))
             })
     }
 
     /// Score of the soft label rules; larger is better.
     pub(super) fn label_preference_score(&self, tuple: &[u32]) -> f64 {
-        self.soft_rule_score(|scope| match scope {
-            DomainScope::Node => None,
-            DomainScope::Label(label) => Some(tuple[label]),
-        })
+        self.soft_rule_score(|scope| scope.in_tuple(tuple))
     }
 
     /// Score of the soft per-node rules; larger is better.
     pub(super) fn node_preference_score(&self, position: usize) -> f64 {
-        self.soft_rule_score(|scope| match scope {
-            DomainScope::Node => u32::try_from(position).ok(),
-            DomainScope::Label(_) => None,
-        })
+        self.soft_rule_score(|scope| (scope == DomainScope::Node).then(|| self.domain(scope, position)))
     }
 
     /// Each preference weighs far less than the one before it, so it only decides between nodes that are equal so far.
@@ -313,14 +309,12 @@ impl TopologyRules {
             if domain == NONE {
                 return Some(FilterReason::NoLabel(spread.key.clone()));
             }
-            if !spread.admits(domain) {
+            if !spread.admits(None, domain) {
                 return Some(FilterReason::Skew(spread.key.clone()));
             }
         }
-        let refusing = self.affinities.iter().find(|affinity| {
-            let domain = self.domain(affinity.count.scope, position);
-            !affinity.admits(domain)
-        })?;
+        let refusing =
+            self.affinities.iter().find(|one| !one.admits(None, self.domain(one.count.scope, position)))?;
         Some(match refusing.direction {
             AffinityKind::Near => FilterReason::NotNear(refusing.service.clone()),
             AffinityKind::Away => FilterReason::NotAway(refusing.service.clone()),
@@ -333,12 +327,8 @@ impl HardSpread {
         if self.from_zero { 0 } else { self.sizes.keys().next().copied().unwrap_or(0) }
     }
 
-    fn admits(&self, domain: u32) -> bool {
-        self.admits_from(None, domain)
-    }
-
     /// `from`: the domain that the instance leaves.
-    fn admits_from(&self, from: Option<u32>, domain: u32) -> bool {
+    fn admits(&self, from: Option<u32>, domain: u32) -> bool {
         if domain != NONE && from == Some(domain) {
             return true;
         }
@@ -350,12 +340,8 @@ impl HardSpread {
 }
 
 impl AffinityCounts {
-    fn admits(&self, domain: u32) -> bool {
-        self.admits_from(None, domain)
-    }
-
     /// `from`: the domain that a counted instance leaves.
-    fn admits_from(&self, from: Option<u32>, domain: u32) -> bool {
+    fn admits(&self, from: Option<u32>, domain: u32) -> bool {
         if self.weight.is_some() {
             return true;
         }

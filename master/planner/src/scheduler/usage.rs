@@ -50,7 +50,7 @@ impl Scheduler<'_> {
             if let Some(mix) = &self.mix
                 && !room.banks.is_empty()
             {
-                stranded += mix.fragmentation(room.free(), &room.banks, self.fleet.largest());
+                stranded += mix.fragmentation(room.free(), &room.banks, self.fleet.largest);
             }
         }
         usage.stranded_percent = stranded * 100.0 * share(1, devices);

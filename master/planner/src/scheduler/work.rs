@@ -8,10 +8,8 @@ use std::{
 use skein_common::{Resources, ServiceId, instance::InstancePhase, placement::PlacementStrategy};
 
 use super::{
-    BACKOFF_TRUST, PlacementGroup, Scheduler,
-    device::DeviceDemand,
-    filter,
-    fragmentation::WorkloadMix,
+    BACKOFF_TRUST, PlacementGroup, Scheduler, filter,
+    fragmentation::{ClassKey, WorkloadMix},
     node_requirements::NodeRequirements,
     topology::{ServiceLocations, TopologyRules},
 };
@@ -43,18 +41,10 @@ pub(super) struct EligibleNodes {
     passes: Vec<bool>,
 }
 
-/// Identifies requirements that have the same cost on every node under `balanced`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct ClassKey {
-    cpu_millis: u64,
-    memory_bytes: u64,
-    asks: Vec<DeviceDemand>,
-}
-
 /// Costs of one class on every node; updated only for nodes that have changed.
 #[derive(Clone, Default)]
 pub(super) struct ClassCosts {
-    values: Vec<f64>,
+    pub(super) values: Vec<f64>,
     /// How many of the fleet's changes are in `values`.
     seen: usize,
 }
@@ -66,12 +56,6 @@ const MAX_WARM: usize = 64;
 const MAX_COSTS: usize = 512;
 
 impl EligibleNodes {
-    fn of(positions: Vec<usize>, nodes: usize) -> Self {
-        let mut passes = vec![false; nodes];
-        positions.iter().for_each(|position| passes[*position] = true);
-        Self { positions, passes }
-    }
-
     pub(super) fn contains(&self, position: usize) -> bool {
         self.passes.get(position).copied().unwrap_or(false)
     }
@@ -81,12 +65,6 @@ impl GroupContext<'_> {
     /// Number of recent failures of the service on the node.
     pub(super) fn failures_on(&self, position: usize) -> u32 {
         self.failures.get(&position).copied().unwrap_or(0)
-    }
-}
-
-impl ClassCosts {
-    pub(super) fn values(&self) -> &[f64] {
-        &self.values
     }
 }
 
@@ -103,44 +81,30 @@ impl<'a> Scheduler<'a> {
         let known: Vec<_> = own.filter_map(|node| self.fleet.position(node)).collect();
         let now = presence.placed.get(&group.service).into_iter().flatten().copied();
         self.fleet.count_same(known.into_iter().chain(now));
-        let key = need.static_filter_key();
-        let eligible = match self.standing.get(&key) {
-            Some(known) => Rc::clone(known),
-            None => {
-                let rooms = self.fleet.rooms.iter().enumerate();
-                let passing = rooms.filter(|(_, room)| filter::static_filters(room, &need).is_none());
-                let positions = passing.map(|(position, _)| position).collect();
-                let passing = Rc::new(EligibleNodes::of(positions, self.fleet.rooms.len()));
-                self.standing.insert(key, Rc::clone(&passing));
-                passing
-            }
-        };
+        let eligible = Rc::clone(self.standing.entry(need.static_filter_key()).or_insert_with(|| {
+            let passes = Vec::from_iter(
+                self.fleet.rooms.iter().map(|room| filter::static_filters(room, &need).is_none()),
+            );
+            let positions = (0..passes.len()).filter(|position| passes[*position]).collect();
+            Rc::new(EligibleNodes { positions, passes })
+        }));
         let name = &group.spec.name;
         let topology =
             TopologyRules::of(&need, group.service, name, &presence, &mut self.fleet, &eligible.positions);
-        let class = match need.strategy {
-            PlacementStrategy::Balanced => ClassKey::of(need.reservation, &need.asks),
-            PlacementStrategy::Spread | PlacementStrategy::Binpack => ClassKey::default(),
-        };
-        let warm = self.warm(group);
-        let failures = self.failures(group.service);
-        let size = self.state.typical_size(group.service, group.spec);
+        let class = (need.reservation.cpu_millis, need.reservation.memory_bytes, need.asks.clone());
+        let is_spread = need.strategy == PlacementStrategy::Spread;
         GroupContext {
             service: group.service,
             required_memory: group.items.iter().map(|item| item.required_memory).max().unwrap_or(0),
             prefers_permanent: group.items.iter().any(|item| item.prefers_permanent),
-            leaving: if need.strategy == PlacementStrategy::Spread {
-                self.leaving(group)
-            } else {
-                BTreeMap::new()
-            },
+            leaving: if is_spread { self.leaving(group) } else { BTreeMap::new() },
             need,
-            size,
+            size: self.state.typical_size(group.service, group.spec),
             eligible,
             topology,
             class,
-            warm,
-            failures,
+            warm: self.warm(group),
+            failures: self.failures(group.service),
         }
     }
 
@@ -187,16 +151,13 @@ impl<'a> Scheduler<'a> {
         pulled.filter_map(|instance| self.fleet.position(instance.node?)).collect()
     }
 
-    /// Brings the costs of the work's class up to date.
-    pub(super) fn refresh_costs(&mut self, work: &GroupContext<'_>) {
-        if self.mix.is_none() {
-            let specs = self
-                .state
-                .services()
-                .map(|service| (service.spec.as_ref(), service.spec.replicas().map_or(1, u64::from)));
-            self.mix = Some(WorkloadMix::of(specs, &mut self.fleet.names));
+    /// Brings the costs of the work's class up to date, before they are read. Only `balanced` has such costs.
+    pub(super) fn update_costs(&mut self, work: &GroupContext<'_>) {
+        if work.need.strategy != PlacementStrategy::Balanced {
+            return;
         }
-        let Some(mix) = &mut self.mix else { return };
+        let specs = self.state.services().map(|one| (&*one.spec, one.spec.replicas().map_or(1, u64::from)));
+        let mix = self.mix.get_or_insert_with(|| WorkloadMix::of(specs, &mut self.fleet.names));
         mix.refresh(&self.fleet);
         let mix = &*mix;
         if self.costs.len() >= MAX_COSTS && !self.costs.contains_key(&work.class) {
@@ -219,16 +180,6 @@ impl<'a> Scheduler<'a> {
             }
         }
         costs.seen = changed;
-    }
-}
-
-impl ClassKey {
-    fn of(reservation: Resources, asks: &[DeviceDemand]) -> Self {
-        Self {
-            cpu_millis: reservation.cpu_millis,
-            memory_bytes: reservation.memory_bytes,
-            asks: asks.to_vec(),
-        }
     }
 }
 
