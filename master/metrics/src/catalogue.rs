@@ -152,6 +152,13 @@ impl SampleCollector {
         }
     }
 
+    /// Adds nothing when the whole is zero.
+    pub(super) fn ratio(&mut self, name: &'static str, labels: &MetricLabels, part: u64, whole: u64) {
+        if whole > 0 {
+            self.put(name, labels, float(part) / float(whole));
+        }
+    }
+
     pub(super) fn put_bool(&mut self, name: &'static str, labels: &MetricLabels, value: bool) {
         self.put(name, labels, f64::from(u8::from(value)));
     }

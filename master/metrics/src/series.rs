@@ -105,7 +105,7 @@ struct Run {
 type Runs = VecDeque<Run>;
 
 /// Bounded time series of the recent past.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct SeriesStore {
     limits: SeriesLimits,
     /// The time of tick 0.
@@ -118,24 +118,10 @@ pub struct SeriesStore {
     dropped: DroppedCounts,
 }
 
-impl Default for SeriesStore {
-    fn default() -> Self {
-        Self::new(SeriesLimits::default())
-    }
-}
-
 impl SeriesStore {
     #[must_use]
-    pub const fn new(limits: SeriesLimits) -> Self {
-        Self {
-            limits,
-            origin: None,
-            newest: Timestamp::from_unix_ms(0),
-            series: BTreeMap::new(),
-            count: 0,
-            runs: 0,
-            dropped: DroppedCounts { samples: 0, runs: 0, invalid: 0 },
-        }
+    pub fn new(limits: SeriesLimits) -> Self {
+        Self { limits, ..Self::default() }
     }
 
     /// Records the samples for one timestamp. A timestamp before the latest recording backfills a gap.

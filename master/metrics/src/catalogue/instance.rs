@@ -9,16 +9,14 @@ use skein_common::{
 };
 use skein_master_state::ClusterState;
 
-use super::{ClusterFacts, SampleCollector, cores, float, service_labels};
+use super::{ClusterFacts, SampleCollector, cores, service_labels};
 use crate::series::INSTANCE_LABEL;
 
 pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>, max_samples: usize) {
-    let mut phases = [0u64; InstancePhase::ALL.len()];
+    let mut phases = InstancePhase::ALL.map(|phase| (phase, 0));
     for instance in facts.state.instances() {
         let phase = instance.observed.progress.phase;
-        if let Some(count) =
-            InstancePhase::ALL.iter().position(|one| *one == phase).and_then(|at| phases.get_mut(at))
-        {
+        if let Some((_, count)) = phases.iter_mut().find(|(one, _)| *one == phase) {
             *count += 1;
         }
         if samples.0.len() > max_samples {
@@ -30,7 +28,7 @@ pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>, max
         }
     }
     let none = MetricLabels::default();
-    for (phase, count) in InstancePhase::ALL.iter().zip(phases) {
+    for (phase, count) in phases {
         samples.count("skein_instances", &none.with("phase", phase.to_string().to_lowercase()), count);
     }
     samples.count("skein_instances_pending", &none, facts.state.pending().count() as u64);
@@ -96,10 +94,12 @@ fn write_ratios(
         for (resource, used, whole) in
             [("cpu", usage.cpu_millis, whole.cpu_millis), ("memory", usage.memory_bytes, whole.memory_bytes)]
         {
-            if whole > 0 {
-                let labels = labels.with("resource", resource).with("of", of);
-                samples.put("skein_instance_usage_ratio", &labels, float(used) / float(whole));
-            }
+            samples.ratio(
+                "skein_instance_usage_ratio",
+                &labels.with("resource", resource).with("of", of),
+                used,
+                whole,
+            );
         }
     }
 }

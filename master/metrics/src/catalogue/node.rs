@@ -12,7 +12,7 @@ use skein_common::{
 };
 use skein_master_state::ClusterState;
 
-use super::{ClusterFacts, SampleCollector, cores, float, seconds_since, service_labels};
+use super::{ClusterFacts, SampleCollector, cores, seconds_since, service_labels};
 
 pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
     write_cluster(samples, facts);
@@ -140,10 +140,7 @@ fn write_capacity(
         ("cpu", occupancy.reserved.cpu_millis, allocatable.cpu_millis),
         ("memory", occupancy.reserved.memory_bytes, allocatable.memory_bytes),
     ] {
-        if whole > 0 {
-            let labels = labels.with("resource", resource);
-            samples.put("skein_node_reserved_ratio", &labels, float(part) / float(whole));
-        }
+        samples.ratio("skein_node_reserved_ratio", &labels.with("resource", resource), part, whole);
     }
 }
 
@@ -161,10 +158,7 @@ fn write_usage(samples: &mut SampleCollector, host: &HostUsage, labels: &MetricL
         ("memory", host.memory_bytes, host.memory_total_bytes),
         ("disk", host.disk_bytes, host.disk_total_bytes),
     ] {
-        if whole > 0 {
-            let labels = labels.with("resource", resource);
-            samples.put("skein_node_usage_ratio", &labels, float(part) / float(whole));
-        }
+        samples.ratio("skein_node_usage_ratio", &labels.with("resource", resource), part, whole);
     }
     samples.put("skein_node_load1", labels, host.load_one);
     samples.count("skein_node_network_receive_rate", labels, host.network_receive_rate);

@@ -72,14 +72,10 @@ impl Expression {
         source: &impl SeriesSource,
         now: Timestamp,
     ) -> Result<Vec<VectorElement>, EvalError> {
-        let elements = match self.evaluate(source, now)? {
-            ExprValue::Scalar(number) if number != 0.0 => {
-                vec![VectorElement { labels: MetricLabels::default(), value: number }]
-            }
-            ExprValue::Scalar(_) => Vec::new(),
-            ExprValue::Vector(elements) => elements,
-        };
-        unique(elements)
+        match self.evaluate(source, now)? {
+            ExprValue::Scalar(0.0) => Ok(Vec::new()),
+            value => unique(elements(value)),
+        }
     }
 
     /// The result at `now` for display. A number is one element, and elements of a plain selector keep their names.
