@@ -184,10 +184,9 @@ fn advance_handovers(draft: &mut PlanDraft<'_>, service: &Service) {
     {
         return;
     }
-    match readiness::ready_since(state, service).map(|since| since + service.spec.update.monitoring_period())
-    {
-        Some(until) if until > draft.now => draft.wake(until),
-        _ => draft.complete_handovers(HandoverStep { service: service.id, generation: service.generation }),
+    let until = readiness::ready_since(state, service).map(|at| at + service.spec.update.monitoring_period());
+    if !until.is_some_and(|until| draft.waits_until(until)) {
+        draft.plan.handovers.push(HandoverStep { service: service.id, generation: service.generation });
     }
 }
 

@@ -64,7 +64,7 @@ pub(crate) fn node_ports(spec: &ServiceSpec) -> impl Iterator<Item = (Protocol, 
     published_ports(spec).chain(routed)
 }
 
-fn host_mode_ports(spec: &ServiceSpec) -> impl Iterator<Item = (Protocol, u16)> {
+pub(crate) fn host_mode_ports(spec: &ServiceSpec) -> impl Iterator<Item = (Protocol, u16)> {
     spec.ports.iter().filter_map(|one| match one.publish {
         PortPublishing::Host { port } => Some((one.protocol, port)),
         PortPublishing::Ingress { .. } => None,

@@ -96,7 +96,10 @@ fn unmet(state: &ClusterState, dependency: &Dependency) -> Option<String> {
 }
 
 /// Instances that should run now. Instances of earlier generations are being replaced.
-fn current<'a>(state: &'a ClusterState, service: &'a Service) -> impl Iterator<Item = &'a Instance> {
+pub(super) fn current<'a>(
+    state: &'a ClusterState,
+    service: &'a Service,
+) -> impl Iterator<Item = &'a Instance> {
     let wanted = state.instances_of(service.id).map(AsRef::as_ref);
     wanted.filter(|i| i.desired == DesiredState::Run && !state.is_out_of_reach(i) && state.is_current(i))
 }

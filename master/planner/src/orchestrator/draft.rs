@@ -12,18 +12,15 @@ use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
     instance::{DesiredState, Instance, Slot},
     node::Node,
-    service::Generation,
+    service::{Generation, JobRun},
 };
 use skein_master_state::{
     command::{
-        DependencyRelease, DesiredChange, JobStep, NewInstance, Plan, RebalanceStep, ReserveStep,
-        RolloutStep, ScheduleStep,
+        DependencyRelease, DesiredChange, JobStep, JobVerdict, NewInstance, Plan, ReserveStep, RolloutStep,
+        RolloutVerdict, ScheduleStep,
     },
     state::{ClusterState, Service},
-    workloads::{
-        command_runs::{RunPurpose, StepLaunch},
-        handovers::HandoverStep,
-    },
+    workloads::command_runs::{RunPurpose, StepLaunch},
 };
 
 pub use self::queue::explain;
@@ -36,7 +33,8 @@ pub(super) struct PlanDraft<'a> {
     pub(super) measured: &'a BTreeMap<NodeId, u16>,
     pub(super) pulls: Option<&'a mut ImagePulls>,
     ids: &'a mut dyn FnMut() -> InstanceId,
-    plan: Plan,
+    /// The kinds of parts that [`MAX_PARTS`] limits are added through methods.
+    pub(super) plan: Plan,
     /// Number of parts that were omitted because of [`MAX_PARTS`].
     pub(super) omitted: usize,
     /// Instances that this plan stops or removes.
@@ -97,12 +95,19 @@ impl<'a> PlanDraft<'a> {
         instance.node.and_then(|node| self.state.node(node)).map(AsRef::as_ref)
     }
 
-    pub(super) fn conclude(&mut self, verdict: RolloutStep) {
-        self.plan.rollouts.push(service_rollback::verdict(self.state, verdict));
+    pub(super) fn conclude(
+        &mut self,
+        service: ServiceId,
+        of: Generation,
+        verdict: RolloutVerdict,
+        reason: String,
+    ) {
+        let step = RolloutStep { service, generation: of, verdict, reason };
+        self.plan.rollouts.push(service_rollback::verdict(self.state, step));
     }
 
-    pub(super) fn judge_job(&mut self, verdict: JobStep) {
-        self.plan.jobs.push(verdict);
+    pub(super) fn judge_job(&mut self, job: &Service, run: &JobRun, verdict: JobVerdict, reason: String) {
+        self.plan.jobs.push(JobStep { service: job.id, generation: run.generation, verdict, reason });
     }
 
     /// Adds a due time of a schedule to the plan.
@@ -125,7 +130,7 @@ impl<'a> PlanDraft<'a> {
 
     /// What the first instances of the service's generation still wait for. When nothing is missing, the plan releases
     /// the service, and the same plan places the instances.
-    pub(super) fn release_or_missing(&mut self, service: &Service) -> Option<&str> {
+    pub(super) fn release_or_missing(&mut self, service: &Service) -> Option<String> {
         if !service.is_waiting() {
             return None;
         }
@@ -133,13 +138,12 @@ impl<'a> PlanDraft<'a> {
             let missing = dependencies::missing(self.state, service)
                 .or_else(|| dependencies::awaited_step(service).map(|step| format!("waiting for {step}")));
             if missing.is_none() {
-                self.plan
-                    .released
-                    .push(DependencyRelease { service: service.id, generation: service.generation });
+                let generation = service.generation;
+                self.plan.released.push(DependencyRelease { service: service.id, generation });
             }
             self.awaited.insert(service.id, missing);
         }
-        self.awaited.get(&service.id)?.as_deref()
+        self.awaited.get(&service.id)?.clone()
     }
 
     /// Assigns an address to a service that has none, because all were taken, as soon as one is free.
@@ -150,10 +154,6 @@ impl<'a> PlanDraft<'a> {
         }
     }
 
-    pub(super) fn complete_handovers(&mut self, ready: HandoverStep) {
-        self.plan.handovers.push(ready);
-    }
-
     /// A deployment can take a pruned service back before this plan is applied, and its instances then stay.
     pub(super) fn note_retired(&mut self, service: &Service) {
         let state = self.state;
@@ -162,10 +162,6 @@ impl<'a> PlanDraft<'a> {
         {
             self.plan.retired.push(service.id);
         }
-    }
-
-    pub(super) fn expire(&mut self, service: ServiceId) {
-        self.plan.expire.push(service);
     }
 
     /// `beside`: the instance of the slot that continues until the new one is Ready.
@@ -233,19 +229,12 @@ impl<'a> PlanDraft<'a> {
         if !instance.lost && !self.is_full(self.plan.desire.len()) {
             self.changed.insert(instance.id);
             self.lost.insert(instance.id);
-            let may_return = instance.is_live()
-                && self
-                    .state
-                    .service(instance.service)
-                    .is_some_and(|service| !self.state.is_retired(service));
+            let service = self.state.service(instance.service);
+            let may_return = instance.is_live() && service.is_some_and(|one| !self.state.is_retired(one));
             let desired = if may_return { DesiredState::Run } else { DesiredState::Remove };
             let instance = instance.id;
             self.plan.desire.push(DesiredChange { instance, desired, lost: true, only_live: false, reason });
         }
-    }
-
-    pub(super) fn conclude_rebalance(&mut self, conclusion: RebalanceStep) {
-        self.plan.rebalance = Some(conclusion);
     }
 
     /// Whether this plan creates or stops instances.
@@ -253,15 +242,19 @@ impl<'a> PlanDraft<'a> {
         !self.plan.create.is_empty() || !self.plan.desire.is_empty()
     }
 
-    pub(super) fn finish_service(&mut self, service: ServiceId) {
-        self.plan.finish.push(service);
-    }
-
     /// Whether the plan has reached its size limit. If so, the caller omits its part.
     fn is_full(&mut self, parts: usize) -> bool {
         let full = parts >= MAX_PARTS;
         self.omitted += usize::from(full);
         full
+    }
+
+    /// Whether `due` is still to come. If so, the planner is woken then.
+    pub(super) fn waits_until(&mut self, due: Timestamp) -> bool {
+        if due > self.now {
+            self.wake(due);
+        }
+        due > self.now
     }
 
     pub(super) fn wake(&mut self, at: Timestamp) {

@@ -99,38 +99,25 @@ impl DryRun {
         let node = instance.node?;
         self.state.node(node).filter(|node| node.liveness == Liveness::Ready)?;
         let AttemptProgress { attempt, phase } = instance.observed.progress;
-        let observed = |attempt, phase| {
-            let progress = AttemptProgress { attempt, phase };
-            ReportedStatus::Observed(ObservedState::of(progress, self.now))
-        };
-        let news = match instance.desired {
-            DesiredState::Remove => ReportedStatus::Gone,
+        let report = |news| Some(AgentInstanceReport { node, instance: instance.id, news });
+        let at = |attempt, phase| ObservedState::of(AttemptProgress { attempt, phase }, self.now);
+        report(ReportedStatus::Observed(match instance.desired {
+            DesiredState::Remove => return report(ReportedStatus::Gone),
             DesiredState::Run | DesiredState::Stop if phase.is_terminal() => return None,
-            DesiredState::Stop => observed(attempt, InstancePhase::Stopped),
+            DesiredState::Stop => at(attempt, InstancePhase::Stopped),
             DesiredState::Run if self.state.spec_of(instance).is_some_and(|spec| spec.mode.is_job()) => {
-                let done = AttemptProgress { attempt, phase: InstancePhase::Stopped };
-                ReportedStatus::Observed(ObservedState {
-                    exit_code: Some(0),
-                    ..ObservedState::of(done, self.now)
-                })
+                ObservedState { exit_code: Some(0), ..at(attempt, InstancePhase::Stopped) }
             }
             DesiredState::Run if phase == InstancePhase::Ready => return None,
             DesiredState::Run if phase < InstancePhase::Ready => {
                 let asked = self.starts.as_ref().zip(self.state.spec_of(instance));
                 match asked.and_then(|(starts, spec)| starts.obstacle(&self.state, spec, node)) {
-                    Some(message) => {
-                        let rejected = AttemptProgress { attempt, phase: InstancePhase::Rejected };
-                        ReportedStatus::Observed(ObservedState {
-                            message,
-                            ..ObservedState::of(rejected, self.now)
-                        })
-                    }
-                    None => observed(attempt, InstancePhase::Ready),
+                    Some(message) => ObservedState { message, ..at(attempt, InstancePhase::Rejected) },
+                    None => at(attempt, InstancePhase::Ready),
                 }
             }
-            DesiredState::Run => observed(attempt.saturating_add(1), InstancePhase::Ready),
-        };
-        Some(AgentInstanceReport { node, instance: instance.id, news })
+            DesiredState::Run => at(attempt.saturating_add(1), InstancePhase::Ready),
+        }))
     }
 
     /// Alternates between planner and agents until neither has anything left to do.
@@ -201,12 +188,9 @@ pub fn moves(
         let planned = dry_run.pass().plan;
         let created = planned.create.iter().filter(|new| new.moves_to.is_some());
         for new in created {
-            let of_slot = |shift: &&RebalanceMove| {
-                let instance = before.instance(shift.instance);
-                instance.is_some_and(|i| (i.service, i.slot) == (new.service, new.slot))
-            };
-            let Some(shift) = shifts.iter().find(of_slot) else { continue };
-            let Some(instance) = before.instance(shift.instance) else { continue };
+            let mut moved = shifts.iter().filter_map(|shift| Some((shift, before.instance(shift.instance)?)));
+            let found = moved.find(|(_, old)| (old.service, old.slot) == (new.service, new.slot));
+            let Some((shift, instance)) = found else { continue };
             let name = before.instance_name(instance);
             let start_first = new.beside.is_some();
             moves.push(PredictedMove { service: new.service, name, start_first, shift: shift.clone() });

@@ -29,7 +29,7 @@ pub(super) fn delete(draft: &mut PlanDraft<'_>, service: &Service) {
     // Its runs are deleted before it.
     left |= state.runs_of(service.id).next().is_some();
     if !left {
-        draft.finish_service(service.id);
+        draft.plan.finish.push(service.id);
     }
 }
 

@@ -20,7 +20,7 @@ use skein_common::{
     service::{ConcurrencyPolicy, DEFAULT_BACKOFF_LIMIT, JobPhase, JobRun, RestartCondition, ServiceMode},
 };
 use skein_master_state::{
-    command::{JobStep, JobVerdict},
+    command::JobVerdict,
     state::{ClusterState, Service},
 };
 
@@ -48,18 +48,14 @@ fn advance_run<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>, run:
     let wanted = wanted(draft, slots);
     retire(draft, slots, &wanted);
     if let Some((verdict, reason)) = verdict(draft, slots, run, &wanted) {
-        draft.judge_job(JobStep { service: slots.service.id, generation: run.generation, verdict, reason });
-        return;
+        return draft.judge_job(slots.service, run, verdict, reason);
     }
     retry_failed(draft, slots);
     let alive =
         slots.held().filter(|(_, hold)| matches!(hold, SlotHolder::Live(_) | SlotHolder::Created)).count();
     let room = match slots.service.spec.mode {
-        ServiceMode::Job { parallelism: 0, .. }
-        | ServiceMode::GlobalJob
-        | ServiceMode::Replicated { .. }
-        | ServiceMode::Global => usize::MAX,
-        ServiceMode::Job { parallelism, .. } => usize::try_from(parallelism).unwrap_or(usize::MAX),
+        ServiceMode::Job { parallelism: most @ 1.., .. } => most as usize,
+        _ => usize::MAX,
     };
     let free = wanted.into_iter().filter(|slot| !slots.is_held(*slot) && !is_done(slots, run, *slot));
     let free: Vec<_> = free.collect();
@@ -200,8 +196,7 @@ fn verdict(
         return None;
     }
     let due: Timestamp = run.started_at + policy.active_deadline?;
-    if due > draft.now {
-        draft.wake(due);
+    if draft.waits_until(due) {
         return None;
     }
     let left = wanted.iter().filter(|slot| !done(slot)).count();
@@ -226,18 +221,15 @@ fn missed_start(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, run: &JobRu
     let (state, service) = (draft.state, slots.service);
     let owner = state.service(service.owner?).filter(|_| service.purpose.is_none())?;
     // Without overlaps, a run may have to wait for the previous one to stop.
-    let schedule = owner
-        .spec
-        .schedule
-        .as_ref()
-        .filter(|one| service.is_waiting() || one.concurrency == ConcurrencyPolicy::Allow)?;
+    let schedule = owner.spec.schedule.as_ref();
+    let schedule =
+        schedule.filter(|one| service.is_waiting() || one.concurrency == ConcurrencyPolicy::Allow)?;
     let limit = schedule.starting_deadline?;
     if !run.done.is_empty() || state.instances_of(service.id).any(|one| one.node.is_some()) {
         return None;
     }
     let due = service.scheduled_for? + limit;
-    if due > draft.now {
-        draft.wake(due);
+    if draft.waits_until(due) {
         return None;
     }
     let cause =
@@ -264,20 +256,16 @@ fn failures(slots: &ServiceSlots<'_>) -> u64 {
 }
 
 /// Stops live instances, keeps the records of terminated ones, and removes the service when its TTL expires.
-fn clean_up_finished<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>, run: &JobRun) {
-    let held: Vec<_> = slots.held().collect();
-    for (_, hold) in held {
+fn clean_up_finished(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, run: &JobRun) {
+    for (_, hold) in slots.held() {
         if let SlotHolder::Live(instance) = hold {
             draft.set_desired(&instance, DesiredState::Stop, "the job has finished");
         }
     }
     let ttl = slots.service.spec.job.ttl_after_finished;
     let (Some(ttl), Some(finished)) = (ttl, run.finished_at) else { return };
-    let due = finished + ttl;
-    if due > draft.now {
-        draft.wake(due);
-    } else if !is_result_needed(draft.state, slots.service, run) {
-        draft.expire(slots.service.id);
+    if !draft.waits_until(finished + ttl) && !is_result_needed(draft.state, slots.service, run) {
+        draft.plan.expire.push(slots.service.id);
     }
 }
 

@@ -7,7 +7,7 @@
 
 use skein_common::service::{COMMAND_RETENTION, FailureAction, rollout::Rollout};
 use skein_master_state::{
-    command::{JobStep, JobVerdict, RolloutStep, RolloutVerdict},
+    command::{JobVerdict, RolloutVerdict},
     state::{ClusterState, Service},
     workloads::command_runs::RunPurpose,
 };
@@ -29,29 +29,18 @@ pub(super) fn advance(draft: &mut PlanDraft<'_>, service: &Service) {
         let is_superseded = next.is_some() && generation != service.generation;
         match job.finished_at.map(|at| at + COMMAND_RETENTION) {
             Some(due) if due > draft.now && !is_superseded => draft.wake(due),
-            Some(_) => draft.expire(run.id),
+            Some(_) => draft.plan.expire.push(run.id),
             None => {
                 is_busy = true;
                 let reason = format!("canceled, because {} has changed", service.spec.name);
-                draft.judge_job(JobStep {
-                    service: run.id,
-                    generation: job.generation,
-                    verdict: JobVerdict::Fail,
-                    reason,
-                });
+                draft.judge_job(run, job, JobVerdict::Fail, reason);
             }
         }
     }
     let Some(purpose) = next else { return };
     if let Some(reason) = failure(state, service) {
         if rolls_back(service) {
-            let verdict = RolloutVerdict::RollBack;
-            draft.conclude(RolloutStep {
-                service: service.id,
-                generation: service.generation,
-                verdict,
-                reason,
-            });
+            draft.conclude(service.id, service.generation, RolloutVerdict::RollBack, reason);
         }
     } else if state.step_run(service).is_none()
         && !is_busy

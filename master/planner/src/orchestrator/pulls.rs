@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use skein_common::{
     NodeId,
     instance::{Instance, Slot},
-    service::{Generation, ServiceSpec, UpdatePolicy, rollout::RolloutPhase},
+    service::{Generation, ServiceSpec, rollout::RolloutPhase},
 };
 
 use super::{
@@ -28,13 +28,8 @@ const MIN_PREFETCHED: usize = 8;
 
 /// Requests the image on the nodes of the next outdated instances, where their successors usually run. This starts once
 /// an instance has the new generation, so that a mistyped tag is not pulled everywhere.
-pub(super) fn prefetch(
-    draft: &mut PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    policy: &UpdatePolicy,
-    survey: &RolloutSurvey,
-) {
-    let (state, service) = (draft.state, slots.service);
+pub(super) fn prefetch(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, survey: &RolloutSurvey) {
+    let (state, service, policy) = (draft.state, slots.service, &slots.policy);
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.phase == RolloutPhase::Running);
     let continues = survey.updated > 0 && rollout.is_some_and(|rollout| !rollout.has_canaries(policy));
     let Some(pulls) = draft.pulls.as_mut().filter(|_| continues) else { return };

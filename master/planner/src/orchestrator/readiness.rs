@@ -150,23 +150,17 @@ impl ServiceReadiness {
 
 #[must_use]
 pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
-    assess(state, service, RequiredReplicas::All)
+    assess(state, service, false)
 }
 
 /// Like [`readiness`], but without the replicas that only the autoscaler wants and that wait for capacity. These must not
 /// fail a deployment at peak load.
 #[must_use]
 pub fn for_deployment(state: &ClusterState, service: &Service) -> ServiceReadiness {
-    assess(state, service, RequiredReplicas::Requested)
+    assess(state, service, true)
 }
 
-#[derive(Clone, Copy)]
-enum RequiredReplicas {
-    All,
-    Requested,
-}
-
-fn assess(state: &ClusterState, service: &Service, required: RequiredReplicas) -> ServiceReadiness {
+fn assess(state: &ClusterState, service: &Service, only_requested: bool) -> ServiceReadiness {
     let obstacle = if state.recovery().is_some() {
         let message = "a recovery is in progress: no instances will be started or stopped until you run skein recovery finish";
         obstacle(ObstacleCause::RecoveryOpen, message.to_owned())
@@ -176,14 +170,8 @@ fn assess(state: &ClusterState, service: &Service, required: RequiredReplicas) -
         // Neither should have instances. The runs of a schedule are separate services.
         None
     } else if let Some(message) = pre_start::failure(state, service) {
-        obstacle(
-            if pre_start::rolls_back(service) {
-                ObstacleCause::RollingBack
-            } else {
-                ObstacleCause::PreStartFailed
-            },
-            message,
-        )
+        let rolls_back = pre_start::rolls_back(service);
+        obstacle(if rolls_back { ObstacleCause::RollingBack } else { ObstacleCause::PreStartFailed }, message)
     } else if let Some(message) = pre_start::progress(state, service) {
         rollout_obstacle(service)
             .or_else(|| dependencies(state, service))
@@ -195,7 +183,7 @@ fn assess(state: &ClusterState, service: &Service, required: RequiredReplicas) -
             .map(|obstacle| failed_script(state, service, &obstacle).unwrap_or(obstacle))
             .or_else(|| dependencies(state, service))
             .or_else(|| exited(state, service))
-            .or_else(|| instances(state, service, required))
+            .or_else(|| instances(state, service, only_requested))
             .or_else(|| unproven_start(state, service))
             .or_else(|| monitoring_obstacle(service))
     };
@@ -314,15 +302,8 @@ fn exited(state: &ClusterState, service: &Service) -> Option<ReadinessObstacle> 
 }
 
 /// Fewer instances than desired are Ready with the current spec.
-fn instances(
-    state: &ClusterState,
-    service: &Service,
-    required: RequiredReplicas,
-) -> Option<ReadinessObstacle> {
-    let all = state.instances_of(service.id).map(AsRef::as_ref);
-    let current: Vec<&Instance> = all
-        .filter(|i| i.desired == DesiredState::Run && !state.is_out_of_reach(i) && state.is_current(i))
-        .collect();
+fn instances(state: &ClusterState, service: &Service, only_requested: bool) -> Option<ReadinessObstacle> {
+    let current = Vec::from_iter(dependencies::current(state, service));
     if let Some(instance) = current.iter().find(|instance| has_exhausted_restarts(state, instance)) {
         let has_limit = state.spec_of(instance).is_some_and(|spec| spec.restart.max_attempts.is_some());
         let outcome = if has_limit { "reached its restart limit" } else { "failed" };
@@ -336,12 +317,8 @@ fn instances(
             let completed = &service.lifecycle.completed;
             let others = current.iter().filter(|one| serves(state, one) && !completed.contains(&one.slot));
             let ready = completed.len() + others.count();
-            match required {
-                RequiredReplicas::All => (ready, replicas as usize),
-                RequiredReplicas::Requested => {
-                    (ready, requested_replicas(state, service, replicas, &current))
-                }
-            }
+            let requested = only_requested.then(|| requested_replicas(state, service, replicas, &current));
+            (ready, requested.unwrap_or(replicas as usize))
         }
         ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::Job { .. } => {
             on_nodes(state, service, &current)

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use skein_common::{
     ServiceId, Timestamp,
-    cluster::{RebalanceConfig, RebalanceRun},
+    cluster::RebalanceRun,
     instance::{DesiredState, Instance, InstancePhase},
     node::{Availability, Liveness, Node},
     service::rollout::RolloutPhase,
@@ -50,31 +50,24 @@ pub(super) fn advance(draft: &mut PlanDraft<'_>, scope: &PlanScope) {
     match &settings.rebalance {
         // Other changes come first, because they affect what a move gains.
         Some(_) if draft.is_busy() => {}
-        Some(run) => advance_run(draft, run, config),
+        Some(run) => advance_run(draft, run),
         None if config.enabled() && *scope == PlanScope::All => {
-            let due = settings.rebalanced_at + config.interval();
-            if due > draft.now {
-                draft.wake(due);
-            } else {
+            if !draft.waits_until(settings.rebalanced_at + config.interval()) {
                 let cause = format!("every {} s", config.interval().as_secs());
-                draft.conclude_rebalance(RebalanceStep::Begin { cause });
+                draft.plan.rebalance = Some(RebalanceStep::Begin { cause });
             }
         }
         None => {}
     }
 }
 
-fn advance_run(draft: &mut PlanDraft<'_>, run: &RebalanceRun, config: &RebalanceConfig) {
+fn advance_run(draft: &mut PlanDraft<'_>, run: &RebalanceRun) {
     let survey = survey(draft.state, draft.now, run.service);
-    let shifts = select_moves(draft.state, run, config, &survey);
+    let shifts = select_moves(draft.state, run, &survey);
     let wait_until = run.started_at + SETTLE_TIMEOUT;
     let active = shifts.iter().filter(|shift| begin(draft, shift)).count();
-    if active == 0 && survey.moving == 0 {
-        if survey.unsettled && wait_until > draft.now {
-            draft.wake(wait_until);
-        } else {
-            draft.conclude_rebalance(RebalanceStep::End { began: Some(run.started_at) });
-        }
+    if active == 0 && survey.moving == 0 && !(survey.unsettled && draft.waits_until(wait_until)) {
+        draft.plan.rebalance = Some(RebalanceStep::End { began: Some(run.started_at) });
     }
 }
 
@@ -83,21 +76,17 @@ pub(super) fn next(state: &ClusterState, now: Timestamp) -> Vec<RebalanceMove> {
     let settings = state.settings();
     let Some(run) = &settings.rebalance else { return Vec::new() };
     let survey = survey(state, now, run.service);
-    select_moves(state, run, &settings.config.scheduling.rebalance, &survey)
+    select_moves(state, run, &survey)
 }
 
 fn select_moves(
     state: &ClusterState,
     run: &RebalanceRun,
-    config: &RebalanceConfig,
     survey: &RebalanceSurvey<'_>,
 ) -> Vec<RebalanceMove> {
-    let most = usize::try_from(config.max_moves()).unwrap_or(usize::MAX);
-    let pace = MoveLimits {
-        goal: run.goal,
-        min_gain_percent: config.min_gain_percent(),
-        most: most.saturating_sub(survey.moving),
-    };
+    let config = &state.settings().config.scheduling.rebalance;
+    let most = (config.max_moves() as usize).saturating_sub(survey.moving);
+    let pace = MoveLimits { goal: run.goal, min_gain_percent: config.min_gain_percent(), most };
     Scheduler::new(state).find_moves(&survey.parties, pace)
 }
 
@@ -122,11 +111,8 @@ fn begin(draft: &mut PlanDraft<'_>, shift: &RebalanceMove) -> bool {
 }
 
 fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> RebalanceSurvey<'_> {
-    let mut survey = RebalanceSurvey {
-        parties: Vec::new(),
-        moving: 0,
-        unsettled: state.nodes().any(|node| is_late(node)),
-    };
+    let unsettled = state.nodes().any(|node| is_late(node));
+    let mut survey = RebalanceSurvey { parties: Vec::new(), moving: 0, unsettled };
     let victims: Vec<_> = state
         .overloaded_nodes()
         .filter_map(|(node, _)| disruption::next_memory_victim(state, node, now))
@@ -141,7 +127,8 @@ fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Reba
             relief_budget: 0,
         };
         let (mut ready, mut moving, mut unplaced) = (0, 0, 0);
-        let live: Vec<&Instance> = live(state, service);
+        // In the order of slots.
+        let live = Vec::from_iter(state.instances_of(service.id).filter(|one| one.is_live()));
         for slot in live.chunk_by(|one, next| one.slot == next.slot) {
             let underway = slot.iter().any(|instance| is_moving(instance)) || slot.len() > 1;
             moving += usize::from(slot.iter().any(|instance| is_moving(instance)));
@@ -170,11 +157,6 @@ fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Reba
         survey.parties.push(party);
     }
     survey
-}
-
-/// In the order of slots.
-fn live<'a>(state: &'a ClusterState, service: &Service) -> Vec<&'a Instance> {
-    state.instances_of(service.id).filter(|instance| instance.is_live()).map(AsRef::as_ref).collect()
 }
 
 /// Whether a rebalancing created the instance, and its first attempt is not Ready yet.

@@ -10,7 +10,6 @@
 use skein_common::{
     Resources, Timestamp,
     instance::{DesiredState, Instance, InstanceCause},
-    service::traffic::SUSPECT_MONITOR,
 };
 use skein_master_state::{
     FeatureLevel,
@@ -18,7 +17,7 @@ use skein_master_state::{
     state::{ClusterState, Service},
 };
 
-use super::{draft::PlanDraft, slots::misplaced};
+use super::{draft::PlanDraft, rollout_outcome::monitoring_period, slots::misplaced};
 
 enum Decision {
     StayUntil(Timestamp),
@@ -86,12 +85,7 @@ fn decide(
     // The failure action follows a verdict only in a later plan.
     let is_in_doubt =
         service.rollout.as_ref().is_some_and(|one| one.is_suspected() || one.failed_traffic().is_some());
-    let policy = &service.spec.update;
-    let period = if is_in_doubt && policy.has_default_monitor() {
-        SUSPECT_MONITOR
-    } else {
-        policy.monitoring_period()
-    };
+    let period = monitoring_period(&service.spec.update, is_in_doubt);
     let until = successor.ready_since.map(|since| since + period);
     until
         .filter(|until| *until > now && state.is_current(successor))

@@ -16,13 +16,6 @@ use skein_master_state::state::ClusterState;
 use super::PlanScope;
 use crate::data_placement::has_project_data;
 
-pub(super) enum RetryProspect {
-    None,
-    /// Only if one of the changed nodes can take it.
-    Perhaps,
-    Good,
-}
-
 pub(super) struct RetryFilter<'a> {
     /// `None` = all pending instances are tried.
     services: Option<&'a BTreeSet<ServiceId>>,
@@ -51,23 +44,17 @@ impl<'a> RetryFilter<'a> {
         }
     }
 
-    /// `priority`: from the latest spec of the service.
-    pub(super) fn prospect(&self, service: ServiceId, spec: &ServiceSpec, priority: u8) -> RetryProspect {
+    /// Without that, the service is retried only if one of the changed nodes can take it. `priority` is from its latest
+    /// spec.
+    pub(super) fn has_good_prospect(&self, service: ServiceId, spec: &ServiceSpec, priority: u8) -> bool {
         let is_looked_at = self.services.is_none_or(|services| services.contains(&service));
         let displaces = self.displaces_from.is_some_and(|least| priority >= least);
         let mut relations = spec.placement.affinities.iter().map(|affinity| affinity.service.as_str());
         // The node of a shared volume depends on other services.
-        if is_looked_at
+        is_looked_at
             || displaces
             || spec.has_local_volumes()
             || has_project_data(spec)
             || relations.any(|other| self.names.contains(other))
-        {
-            RetryProspect::Good
-        } else if self.nodes.is_empty() {
-            RetryProspect::None
-        } else {
-            RetryProspect::Perhaps
-        }
     }
 }

@@ -23,7 +23,7 @@ mod fallback;
 use skein_common::{
     instance::Slot,
     node::{Availability, Liveness},
-    service::{PortPublishing, ServiceSpec, UpdateOrder, UpdatePolicy, rollout::Rollout},
+    service::{UpdateOrder, rollout::Rollout},
 };
 use skein_master_state::state::Service;
 
@@ -38,6 +38,7 @@ use crate::{
     data_placement::Replica,
     disruption::{Purpose, Ruling, delays_drain},
     mirrors::mirror_of,
+    port_conflicts::host_mode_ports,
 };
 
 /// What has to be done about a slot.
@@ -59,9 +60,8 @@ enum SlotState {
 }
 
 pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) {
-    let policy = policy(slots.service);
     finish_successions(draft, slots);
-    if !starts_first(&slots.service.spec, &policy) {
+    if !starts_first(slots) {
         fallback::of_moves(draft, slots);
     }
     let mut survey = survey(draft, slots);
@@ -71,36 +71,19 @@ pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a
         // Running instances continue. They are not replaced by instances that could not start yet.
         if !waits || service.held_generation().is_some() {
             // A failure can block the rollout indefinitely, so drains proceed.
-            let to_stop = replace(draft, slots, &policy, survey, 0);
+            let to_stop = replace(draft, slots, survey, 0);
             pulls::replace_when_pulled(draft, slots, &to_stop);
         }
         return;
     }
-    let decided = rollout_outcome::conclude(draft, slots, &policy, &survey);
-    let updates = if decided { 0 } else { rollout_outcome::updates_allowed(draft, slots, &policy, &survey) };
+    let decided = rollout_outcome::conclude(draft, slots, &survey);
+    let updates = if decided { 0 } else { rollout_outcome::updates_allowed(draft, slots, &survey) };
     survey.candidates.sort_by_key(|candidate| (candidate.ready, !candidate.misplaced, candidate.slot));
-    pulls::prefetch(draft, slots, &policy, &survey);
-    let to_stop = replace(draft, slots, &policy, survey, updates);
+    pulls::prefetch(draft, slots, &survey);
+    let to_stop = replace(draft, slots, survey, updates);
     let failure = pulls::replace_when_pulled(draft, slots, &to_stop);
     if !decided && let Some(reason) = failure.or_else(|| fallback::of_update(draft, slots)) {
-        rollout_outcome::fail(draft, slots, &policy, reason);
-    }
-}
-
-fn is_unschedulable(
-    draft: &mut PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    instance: &InstanceWithNode<'_>,
-) -> bool {
-    instance.node.is_none() && stranded::has_no_room(draft, slots, instance)
-}
-
-/// The policy that the service's rollout follows.
-fn policy(service: &Service) -> UpdatePolicy {
-    let spec = &service.spec;
-    match service.rollout.as_ref().filter(|rollout| rollout.is_rollback) {
-        Some(_) => spec.rollback.unwrap_or(rollout_outcome::rollback_policy(spec.update)),
-        None => spec.update,
+        rollout_outcome::fail(draft, slots, reason);
     }
 }
 
@@ -110,14 +93,13 @@ fn policy(service: &Service) -> UpdatePolicy {
 fn replace<'a>(
     draft: &mut PlanDraft<'a>,
     slots: &mut ServiceSlots<'a>,
-    policy: &UpdatePolicy,
     survey: RolloutSurvey,
     mut updates: usize,
 ) -> Vec<ReplacementCandidate> {
     let mut to_stop = Vec::new();
-    let service = slots.service;
+    let (service, policy) = (slots.service, slots.policy);
     let wanted = u32::try_from(survey.total + survey.stranded).unwrap_or(u32::MAX);
-    let start_first = starts_first(&service.spec, policy);
+    let start_first = starts_first(slots);
     let serving = wanted.saturating_add(survey.budgeted_away);
     let most = usize::try_from(service.spec.max_unavailable(serving)).unwrap_or(usize::MAX);
     let parallelism = if policy.parallelism == 0 { wanted } else { policy.parallelism };
@@ -174,9 +156,8 @@ fn replace<'a>(
 }
 
 /// Two instances on one node cannot share a port in host mode.
-fn starts_first(spec: &ServiceSpec, policy: &UpdatePolicy) -> bool {
-    let exclusive = spec.ports.iter().any(|port| matches!(port.publish, PortPublishing::Host { .. }));
-    policy.order == UpdateOrder::StartFirst && !exclusive
+fn starts_first(slots: &ServiceSlots<'_>) -> bool {
+    slots.policy.order == UpdateOrder::StartFirst && host_mode_ports(&slots.service.spec).next().is_none()
 }
 
 /// Whether this instance can safely run alongside a successor. The automatic order then starts the successor first.
@@ -204,18 +185,19 @@ fn drain_ruling(draft: &PlanDraft<'_>, instance: &InstanceWithNode<'_>) -> Optio
 fn finish_successions<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) {
     for (slot, holder, successor) in slots.successions() {
         let ready = successor.is_ready();
-        let holder_stays =
-            slots.runs_target_generation(draft, &holder) && must_leave(draft, slots, &holder).is_none();
+        let holder_stays = slots.runs_target_generation(draft, &holder)
+            && must_leave(draft, slots.service, &holder).is_none();
         // While the rollout is paused, an instance that must leave its node is replaced by the last good generation.
         let may_be_bad = slots.service.held_generation().is_some()
             && !holder_stays
             && successor.generation != slots.generation(slot);
-        if !slots.runs_target_generation(draft, &successor) || must_leave(draft, slots, &successor).is_some()
+        if !slots.runs_target_generation(draft, &successor)
+            || must_leave(draft, slots.service, &successor).is_some()
         {
             slots.end_successor(draft, slot, "the service was updated again");
         } else if !ready && may_be_bad {
             slots.end_successor(draft, slot, "the rollout is waiting for user action");
-        } else if holder_stays && !ready && !may_still_move(draft, slots, &successor) {
+        } else if holder_stays && !ready && !may_still_move(draft, slots.service, &successor) {
             let reason = match successor.generation == holder.generation {
                 true => "its predecessor no longer has to leave its node",
                 false => "its predecessor keeps serving instead",
@@ -238,31 +220,18 @@ fn finish_successions<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a
 /// Whether the drain of the instance's node has passed its deadline. Before that, the planner is woken at the deadline.
 pub(super) fn is_overdue(draft: &mut PlanDraft<'_>, hold: SlotHolder<'_>) -> bool {
     let SlotHolder::Live(instance) = hold else { return false };
-    let Some(node) = instance.node.filter(|node| node.availability == Availability::Drained) else {
-        return false;
-    };
-    if let Some(by) = node.drain_by.filter(|by| *by > draft.now) {
+    let drained = instance.node.filter(|node| node.availability == Availability::Drained);
+    if let Some(by) = drained.and_then(|node| node.drain_by).filter(|by| *by > draft.now) {
         draft.wake(by);
     }
-    node.is_overdue(draft.now)
+    drained.is_some_and(|node| node.is_overdue(draft.now))
 }
 
 /// Whether the successor belongs to a rebalancing move and has time left to become Ready.
-fn may_still_move(
-    draft: &mut PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    successor: &InstanceWithNode<'_>,
-) -> bool {
-    let deadline = slots.service.spec.update.progress_deadline;
-    if successor.moves_to.is_none() || successor.node.is_none() {
-        return false;
-    }
-    let due = successor.created_at + deadline;
-    let in_time = deadline.is_zero() || due > draft.now;
-    if in_time && !deadline.is_zero() {
-        draft.wake(due);
-    }
-    in_time
+fn may_still_move(draft: &mut PlanDraft<'_>, service: &Service, successor: &Instance) -> bool {
+    let deadline = service.spec.update.progress_deadline;
+    successor.moves_to.and(successor.node).is_some()
+        && (deadline.is_zero() || draft.waits_until(successor.created_at + deadline))
 }
 
 fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> RolloutSurvey {
@@ -280,7 +249,7 @@ fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> Rollou
         let standing = match judge(draft, slots, slot, hold) {
             // The instance keeps serving on the node that it must leave until another node has capacity.
             SlotState::Outdated(ReplacementCandidate { misplaced: true, ready: true, .. })
-                if successor.is_some_and(|successor| is_unschedulable(draft, slots, &successor)) =>
+                if successor.is_some_and(|successor| stranded::has_no_room(draft, slots, &successor)) =>
             {
                 SlotState::Away
             }
@@ -364,13 +333,13 @@ fn judge(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot, hold: 
                 // A paused rollout starts nothing new.
                 return if outdated && !is_held_up {
                     SlotState::ReplaceNow { reason: updated() }
-                } else if is_unschedulable(draft, slots, &instance) {
+                } else if stranded::has_no_room(draft, slots, &instance) {
                     SlotState::Unplaced
                 } else {
                     SlotState::Unsettled
                 };
             }
-            let leave = must_leave(draft, slots, &instance);
+            let leave = must_leave(draft, service, &instance);
             let reason = leave.clone().or_else(|| outdated.then(updated));
             judge_placed(draft, slots, &instance, leave.is_some(), reason)
         }
@@ -391,39 +360,22 @@ fn judge_placed(
         // A request to stop would not reach the instance.
         Some(Liveness::Unknown | Liveness::Down) | None => return SlotState::Unsettled,
     }
+    // If a successor could run only on this node, which accepts no new instances, a stop would be pointless.
+    let closed = instance.node.filter(|node| !node.takes_instances()).map(|node| node.id);
+    let is_stuck =
+        || closed.is_some() && draft.successor_item(instance, slots.service.generation).pinned == closed;
     match reason {
         None if ready => SlotState::Fine,
         None => SlotState::Unsettled,
-        Some(_) if !misplaced && is_pinned_to_unschedulable_node(draft, slots, instance) => SlotState::Away,
+        Some(_) if !misplaced && is_stuck() => SlotState::Away,
         Some(reason) if misplaced && !ready => SlotState::ReplaceNow { reason },
         Some(reason) => SlotState::Outdated(ReplacementCandidate { slot, reason, ready, misplaced }),
     }
 }
 
-/// Whether a successor could run only on this node, which accepts no new instances. Stopping the instance would be
-/// pointless.
-fn is_pinned_to_unschedulable_node(
-    draft: &PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    instance: &InstanceWithNode<'_>,
-) -> bool {
-    let service = slots.service;
-    let Some(node) =
-        instance.node.filter(|node| node.availability != Availability::Active || node.withdrawn.is_some())
-    else {
-        return false;
-    };
-    draft.successor_item(instance, service.generation).pinned == Some(node.id)
-}
-
 /// Why a replicated instance has to leave its node. (Slots of global services are removed when their node is no longer
 /// eligible.)
-fn must_leave(
-    draft: &PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    instance: &InstanceWithNode<'_>,
-) -> Option<String> {
-    let service = slots.service;
+fn must_leave(draft: &PlanDraft<'_>, service: &Service, instance: &InstanceWithNode<'_>) -> Option<String> {
     if service.spec.mode.is_per_node() || delays_drain(draft.state, instance, draft.now).is_some() {
         return None;
     }

@@ -19,7 +19,7 @@ use skein_common::{
     },
 };
 use skein_master_state::{
-    command::{RolloutStep, RolloutVerdict},
+    command::RolloutVerdict,
     rollout_readiness,
     state::{Service, completions::may_be_one_shot},
 };
@@ -28,84 +28,54 @@ use super::{
     draft::PlanDraft, readiness::restored_until, rollout_survey::RolloutSurvey, slots::ServiceSlots,
 };
 
-/// The default rollback policy: the update policy, except that a failed rollback is not rolled back again.
-pub(super) fn rollback_policy(update: UpdatePolicy) -> UpdatePolicy {
-    let failure_action = match update.failure_action {
-        FailureAction::Rollback => FailureAction::Pause,
-        action => action,
-    };
-    UpdatePolicy { failure_action, canary: 0, ..update }
-}
-
 /// How many more instances may be brought to the new generation by this plan.
 pub(super) fn updates_allowed(
     draft: &mut PlanDraft<'_>,
     slots: &ServiceSlots<'_>,
-    policy: &UpdatePolicy,
     survey: &RolloutSurvey,
 ) -> usize {
     let Some(rollout) = &slots.service.rollout else { return usize::MAX };
-    if rollout.is_waiting_for_user() || awaits_previous_batch(draft, slots, policy) {
+    if rollout.is_waiting_for_user() || awaits_previous_batch(draft, slots) {
         return 0;
     }
-    if rollout.has_canaries(policy) {
-        let canaries = usize::try_from(policy.canary).unwrap_or(usize::MAX);
-        return canaries.saturating_sub(survey.updated);
-    }
-    usize::MAX
+    let canaries = (slots.policy.canary as usize).saturating_sub(survey.updated);
+    if rollout.has_canaries(&slots.policy) { canaries } else { usize::MAX }
 }
 
 /// Whether the previous batch has not been Ready for long enough. The planner is woken when it has.
-pub(super) fn awaits_previous_batch(
-    draft: &mut PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    policy: &UpdatePolicy,
-) -> bool {
+pub(super) fn awaits_previous_batch(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>) -> bool {
+    let policy = &slots.policy;
     let delayed = newest_ready(draft, slots).map(|ready| ready + policy.delay);
-    let monitored = monitored_since(draft, slots, policy).map(|ready| ready + policy.monitoring_period());
-    let next = delayed.max(monitored).max(rejoined_at(draft, slots, policy));
-    let Some(next) = next.filter(|next| *next > draft.now) else { return false };
-    draft.wake(next);
-    true
+    let monitored = monitored_since(draft, slots).map(|ready| ready + policy.monitoring_period());
+    let next = delayed.max(monitored).max(rejoined_at(draft, slots));
+    next.is_some_and(|next| draft.waits_until(next))
 }
 
 /// Adds a verdict to the plan if there is one, and returns whether there is. It takes effect in the next pass.
-pub(super) fn conclude(
-    draft: &mut PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    policy: &UpdatePolicy,
-    survey: &RolloutSurvey,
-) -> bool {
+pub(super) fn conclude(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, survey: &RolloutSurvey) -> bool {
     let Some(rollout) = slots.service.rollout.as_ref().filter(|rollout| rollout.is_in_progress()) else {
         return false;
     };
-    let Some((verdict, reason)) = verdict(draft, slots, policy, survey, rollout) else { return false };
-    let (service, generation) = (slots.service.id, rollout.generation);
-    draft.conclude(RolloutStep { service, generation, verdict, reason });
+    let Some((verdict, reason)) = verdict(draft, slots, survey, rollout) else { return false };
+    draft.conclude(slots.service.id, rollout.generation, verdict, reason);
     true
 }
 
 /// Applies the failure action to a running rollout.
-pub(super) fn fail(
-    draft: &mut PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    policy: &UpdatePolicy,
-    reason: String,
-) {
+pub(super) fn fail(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, reason: String) {
     let running = slots.service.rollout.as_ref().filter(|rollout| rollout.phase == RolloutPhase::Running);
-    if let Some((verdict, reason)) = running.and_then(|rollout| failed(policy, rollout, reason)) {
-        let (service, generation) = (slots.service.id, slots.service.generation);
-        draft.conclude(RolloutStep { service, generation, verdict, reason });
+    if let Some((verdict, reason)) = running.and_then(|rollout| failed(&slots.policy, rollout, reason)) {
+        draft.conclude(slots.service.id, slots.service.generation, verdict, reason);
     }
 }
 
 fn verdict(
     draft: &mut PlanDraft<'_>,
     slots: &ServiceSlots<'_>,
-    policy: &UpdatePolicy,
     survey: &RolloutSurvey,
     rollout: &Rollout,
 ) -> Option<(RolloutVerdict, String)> {
+    let policy = &slots.policy;
     let is_all_away = survey.total == 0 && survey.away > 0;
     if rollout.phase == RolloutPhase::Paused || is_all_away {
         return None;
@@ -114,7 +84,7 @@ fn verdict(
     if rollout.phase == RolloutPhase::AwaitingPromotion && rollout.promoted {
         return Some((RolloutVerdict::Promote, String::new()));
     }
-    let reason = too_many_failures(slots, policy, survey, rollout)
+    let reason = too_many_failures(slots, survey, rollout)
         .or_else(|| rollout.failed_traffic().map(ToString::to_string));
     if let Some(verdict) = reason.and_then(|reason| failed(policy, rollout, reason)) {
         return Some(verdict);
@@ -129,10 +99,9 @@ fn verdict(
     }
     let goal = if canaries { usize::try_from(policy.canary).unwrap_or(usize::MAX) } else { survey.total };
     if survey.updated < goal.min(survey.total) || survey.unsettled > 0 {
-        return missed_deadline(draft, slots, policy, rollout)
-            .and_then(|reason| failed(policy, rollout, reason));
+        return missed_deadline(draft, slots, rollout).and_then(|reason| failed(policy, rollout, reason));
     }
-    if !has_passed_monitoring(draft, slots, policy) {
+    if !has_passed_monitoring(draft, slots) {
         return None;
     }
     // Slots that are updated later would get a version that no user has approved yet.
@@ -169,23 +138,14 @@ fn failed(policy: &UpdatePolicy, rollout: &Rollout, reason: String) -> Option<(R
     Some((verdict, reason))
 }
 
-fn too_many_failures(
-    slots: &ServiceSlots<'_>,
-    policy: &UpdatePolicy,
-    survey: &RolloutSurvey,
-    rollout: &Rollout,
-) -> Option<String> {
+fn too_many_failures(slots: &ServiceSlots<'_>, survey: &RolloutSurvey, rollout: &Rollout) -> Option<String> {
     let server = why_it_is_a_server(slots, rollout);
-    let mut failures = slots.all().filter_map(|(_, records)| {
-        records
-            .iter()
-            .rev()
-            .find_map(|one| failure(one, rollout).or_else(|| clean_exit(one, rollout, server?)))
-    });
+    let how = |one: &Instance| failure(one, rollout).or_else(|| clean_exit(one, rollout, server?));
+    let mut failures = slots.all().filter_map(|(_, records)| records.iter().rev().find_map(|one| how(one)));
     let first = failures.next()?;
     let count = 1 + failures.count();
     let all = (survey.total + survey.stranded).max(1);
-    let too_many = count * 1000 > usize::from(policy.max_failure_permille) * all;
+    let too_many = count * 1000 > usize::from(slots.policy.max_failure_permille) * all;
     too_many.then(|| if count == 1 { first } else { format!("{count} instances failed, including: {first}") })
 }
 
@@ -232,32 +192,21 @@ fn clean_exit(instance: &Instance, rollout: &Rollout, evidence: &str) -> Option<
 }
 
 /// Whether all instances of the new spec have been Ready for the monitoring time.
-fn has_passed_monitoring(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, policy: &UpdatePolicy) -> bool {
-    let is_suspected = slots.service.rollout.as_ref().is_some_and(Rollout::is_suspected);
-    let period = if is_suspected && policy.has_default_monitor() {
-        SUSPECT_MONITOR
-    } else {
-        policy.monitoring_period()
-    };
-    let until = newest_ready(draft, slots).map(|ready| ready + period);
-    match until.filter(|until| *until > draft.now) {
-        None => true,
-        Some(until) => {
-            draft.wake(until);
-            false
-        }
-    }
+fn has_passed_monitoring(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>) -> bool {
+    let period =
+        monitoring_period(&slots.policy, slots.service.rollout.as_ref().is_some_and(Rollout::is_suspected));
+    !newest_ready(draft, slots).is_some_and(|ready| draft.waits_until(ready + period))
+}
+
+pub(super) fn monitoring_period(policy: &UpdatePolicy, is_in_doubt: bool) -> Duration {
+    if is_in_doubt && policy.has_default_monitor() { SUSPECT_MONITOR } else { policy.monitoring_period() }
 }
 
 /// When the batch became Ready that must be monitored before the next one starts. Failures of the others count all the
 /// same, until the rollout is complete.
-fn monitored_since(
-    draft: &PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    policy: &UpdatePolicy,
-) -> Option<Timestamp> {
+fn monitored_since(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> Option<Timestamp> {
     let counts_after = rollout_readiness::readiness_counts_after(draft.state, slots.service);
-    let Some(after) = counts_after.filter(|_| policy.parallelism > 0) else {
+    let Some(after) = counts_after.filter(|_| slots.policy.parallelism > 0) else {
         return newest_ready(draft, slots);
     };
     let current = || slots.live().filter(|instance| draft.state.is_current(instance));
@@ -265,13 +214,13 @@ fn monitored_since(
         current().filter(|one| one.created_revision <= after).filter_map(|one| one.ready_since).max();
     let mut times: Vec<_> = current().filter_map(|instance| instance.ready_since).collect();
     times.sort_unstable();
-    times.into_iter().take(policy.parallelism as usize).next_back().max(unchecked)
+    times.into_iter().take(slots.policy.parallelism as usize).next_back().max(unchecked)
 }
 
 /// Agents pass a health check before its first interval. A replica with data still gets that time to rejoin its peers.
-fn rejoined_at(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, policy: &UpdatePolicy) -> Option<Timestamp> {
+fn rejoined_at(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> Option<Timestamp> {
     const DOCKER_INTERVAL: Duration = Duration::from_secs(30);
-    let spec = &slots.service.spec;
+    let (spec, policy) = (&slots.service.spec, &slots.policy);
     let check =
         spec.container.healthcheck.as_ref().filter(|_| spec.has_local_volumes() && !policy.unmonitored)?;
     let interval = if check.interval.is_zero() { DOCKER_INTERVAL } else { check.interval };
@@ -293,31 +242,20 @@ fn predecessors_stop_at(
 ) -> Option<Timestamp> {
     let records = slots.all().flat_map(|(_, records)| records);
     let old = records.filter(|one| one.generation != rollout.generation && one.node.is_some() && !one.lost);
-    old.filter_map(|one| {
-        if let Some(end) = one
-            .history
-            .iter()
-            .find(|step| step.progress.phase.is_terminal() && step.desired > DesiredState::Run)
-        {
+    let ends = old.filter_map(|one| {
+        let unwanted = || one.history.iter().filter(|step| step.desired > DesiredState::Run);
+        if let Some(end) = unwanted().find(|step| step.progress.phase.is_terminal()) {
             return Some(end.at);
         }
-        let requested = one.history.iter().find(|step| step.desired > DesiredState::Run)?.at;
-        Some(
-            requested
-                + draft.state.stop_timeout(one).unwrap_or(draft.state.spec_of(one)?.container.stop_grace),
-        )
-    })
-    .max()
+        let grace = draft.state.stop_timeout(one).unwrap_or(draft.state.spec_of(one)?.container.stop_grace);
+        Some(unwanted().next()?.at + grace)
+    });
+    ends.max()
 }
 
 /// Why the rollout makes no progress, once the deadline has passed.
-fn missed_deadline(
-    draft: &mut PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    policy: &UpdatePolicy,
-    rollout: &Rollout,
-) -> Option<String> {
-    let waits_for_user = rollout.phase != RolloutPhase::Running;
+fn missed_deadline(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, rollout: &Rollout) -> Option<String> {
+    let (policy, waits_for_user) = (&slots.policy, rollout.phase != RolloutPhase::Running);
     if policy.progress_deadline == Duration::ZERO || waits_for_user {
         return None;
     }
@@ -327,9 +265,7 @@ fn missed_deadline(
     // The waits that the user has configured are no lack of progress.
     let next_batch = newest_ready(draft, slots).map(|ready| ready + policy.delay.max(policy.monitor));
     let last = next_batch.max(predecessors_stop_at(draft, slots, rollout)).unwrap_or_default().max(since);
-    let due = last + policy.progress_deadline;
-    if due > draft.now {
-        draft.wake(due);
+    if draft.waits_until(last + policy.progress_deadline) {
         return None;
     }
     let stuck = slots.live().find(|instance| !instance.is_ready());
@@ -340,9 +276,6 @@ fn missed_deadline(
         format!("; slot {}: {text}", instance.slot)
     });
     let because = because.or_else(|| (!rollout.pull.is_empty()).then(|| format!("; {}", rollout.pull)));
-    Some(format!(
-        "no instance became ready for {} s{}",
-        policy.progress_deadline.as_secs(),
-        because.unwrap_or_default()
-    ))
+    let seconds = policy.progress_deadline.as_secs();
+    Some(format!("no instance became ready for {seconds} s{}", because.unwrap_or_default()))
 }

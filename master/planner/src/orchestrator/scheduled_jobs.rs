@@ -8,7 +8,7 @@
 //!
 //! Whether a run may overlap with active runs is decided by `apply`, against the state at that time.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, iter};
 
 use skein_common::{
     ServiceId, Timestamp,
@@ -16,7 +16,7 @@ use skein_common::{
     service::{ConcurrencyPolicy, CronCalendar, JobPhase, Schedule, ScheduleState, ServiceSpec},
 };
 use skein_master_state::{
-    command::{JobStep, JobVerdict, MAX_PASSED},
+    command::{JobVerdict, MAX_PASSED},
     state::Service,
 };
 
@@ -71,8 +71,7 @@ fn end_stuck_runs(draft: &mut PlanDraft<'_>, service: &Service) {
         } else {
             continue;
         };
-        let (service, generation, verdict) = (run.id, job.generation, JobVerdict::Fail);
-        draft.judge_job(JobStep { service, generation, verdict, reason });
+        draft.judge_job(run, job, JobVerdict::Fail, reason);
     }
 }
 
@@ -85,13 +84,8 @@ fn is_outdated(run: &Service, service: &Service) -> bool {
 
 /// Number of due times from `first` on that are before `due`.
 fn count(calendar: &CronCalendar, first: Timestamp, due: Timestamp) -> u32 {
-    let mut passed = 0;
-    let mut at = Some(first);
-    while let Some(time) = at.filter(|time| *time < due && passed < MAX_PASSED) {
-        passed += 1;
-        at = calendar.after(time);
-    }
-    passed
+    let times = iter::successors(Some(first), |time| calendar.after(*time)).take_while(|time| *time < due);
+    (1..=MAX_PASSED).zip(times).last().map_or(0, |(passed, _)| passed)
 }
 
 /// Removes finished runs beyond the retention limit.
@@ -104,7 +98,7 @@ fn forget_runs(draft: &mut PlanDraft<'_>, service: &Service, schedule: Option<&S
             over.map(|run| (run.scheduled_for, run.id)).collect();
         over.sort_by_key(|run| Reverse(*run));
         let keep = usize::try_from(keep).unwrap_or(usize::MAX);
-        over.into_iter().skip(keep).for_each(|(_, run)| draft.expire(run));
+        over.into_iter().skip(keep).for_each(|(_, run)| draft.plan.expire.push(run));
     }
 }
 

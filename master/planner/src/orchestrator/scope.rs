@@ -57,9 +57,7 @@ impl PlanScope {
     pub fn add(&mut self, change: &StateChange) {
         let Self::Only { services, freed, nodes } = self else { return };
         match change {
-            StateChange::Node { node, .. } => {
-                nodes.insert(node.id);
-            }
+            StateChange::Node { node, .. } => _ = nodes.insert(node.id),
             StateChange::Service { service, .. } => {
                 services.insert(service.id);
                 // A schedule reacts to changes of its runs.
@@ -101,23 +99,16 @@ impl PlanScope {
         let Self::Only { services, freed, nodes } = self else { return Cow::Borrowed(self) };
         let known = || services.iter().filter_map(|id| state.service(*id));
         let schedules = known().filter_map(|s| s.owner.or_else(|| s.spec.schedule.as_ref().map(|_| s.id)));
-        let runs: Vec<_> = schedules.flat_map(|owner| state.runs_of(owner)).map(|run| run.id).collect();
+        let mut runs: Vec<_> = schedules.flat_map(|owner| state.runs_of(owner)).map(|run| run.id).collect();
         let has_pruned = known().any(|service| service.is_releasing_data());
         // A handover depends on both nodes of a mirror, and on all of its users.
         let volumes = state.volumes();
         let is_affected = |mirror: &&Mirror| {
             !nodes.is_empty() || volumes.users_of(mirror).any(|one| services.contains(&one.id))
         };
-        let runs = [
-            runs,
-            volumes
-                .mirrors()
-                .filter(is_affected)
-                .flat_map(|one| volumes.users_of(one))
-                .map(|one| one.id)
-                .collect(),
-        ]
-        .concat();
+        runs.extend(
+            volumes.mirrors().filter(is_affected).flat_map(|one| volumes.users_of(one)).map(|one| one.id),
+        );
         if nodes.is_empty() && runs.is_empty() && !has_pruned && !state.does_anything_wait() {
             return Cow::Borrowed(self);
         }

@@ -16,7 +16,10 @@ use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness, Node},
     placeholder,
-    service::{DEFAULT_STOP_GRACE, Generation, RestartCondition, ServiceMode, ServiceSpec},
+    service::{
+        DEFAULT_STOP_GRACE, FailureAction, Generation, RestartCondition, ServiceMode, ServiceSpec,
+        UpdatePolicy,
+    },
 };
 use skein_master_state::state::Service;
 
@@ -28,6 +31,8 @@ use crate::data_placement::{keeps_replicas_together, slots_before_removal};
 
 pub(super) struct ServiceSlots<'a> {
     pub(super) service: &'a Service,
+    /// The policy that the service's rollout follows.
+    pub(super) policy: UpdatePolicy,
     /// All instances of the service in the state, in the order of slots.
     records: Vec<InstanceWithNode<'a>>,
     /// The slots that have records or a result, in order.
@@ -77,11 +82,10 @@ impl<'a> ServiceSlots<'a> {
     /// Reads the slots, and abandons the instances on nodes that are down.
     pub(super) fn of(draft: &mut PlanDraft<'a>, service: &'a Service) -> Self {
         let state = draft.state;
-        let node = |instance: &Instance| instance.node.and_then(|node| state.node(node)).map(AsRef::as_ref);
-        let records: Vec<InstanceWithNode<'a>> = state
-            .instances_of(service.id)
-            .map(|instance| InstanceWithNode { instance, node: node(instance) })
-            .collect();
+        let instances = state.instances_of(service.id);
+        let records = Vec::from_iter(
+            instances.map(|instance| InstanceWithNode { instance, node: draft.node_of(instance) }),
+        );
         if !matches!(service.spec.mode, ServiceMode::Global) {
             records.iter().for_each(|record| abandon_on_down_node(draft, record));
         }
@@ -92,7 +96,7 @@ impl<'a> ServiceSlots<'a> {
             let (hold, successor) = holder(draft, part);
             slots.push(SlotRecord { slot: first.slot, hold, successor, range: start..start + part.len() });
         }
-        let mut slots = Self { service, records, slots, begun: BTreeSet::new() };
+        let mut slots = Self { service, policy: policy(service), records, slots, begun: BTreeSet::new() };
         service.lifecycle.finished().for_each(|slot| slots.keep_finished(draft, slot));
         slots
     }
@@ -135,14 +139,7 @@ impl<'a> ServiceSlots<'a> {
     /// All live instances: holders and their successors.
     pub(super) fn live(&self) -> impl Iterator<Item = InstanceWithNode<'a>> {
         self.slots.iter().flat_map(|slot| {
-            let holder = match slot.hold {
-                SlotHolder::Live(instance) => Some(instance),
-                SlotHolder::Free
-                | SlotHolder::Completed(_)
-                | SlotHolder::Finished
-                | SlotHolder::Failed(_)
-                | SlotHolder::Created => None,
-            };
+            let holder = if let SlotHolder::Live(instance) = slot.hold { Some(instance) } else { None };
             holder.into_iter().chain(slot.successor)
         })
     }
@@ -245,19 +242,14 @@ impl<'a> ServiceSlots<'a> {
         let held: Vec<Slot> = self.held().map(|(slot, _)| slot).collect();
         for slot in held {
             let Slot::Node(id) = slot else { continue };
-            match draft.state.node(id) {
-                None => self.remove(draft, slot, "its node was removed"),
-                Some(node) => {
-                    if let Some(reason) = misplaced(node, spec) {
-                        self.remove(draft, slot, &reason);
-                    }
-                }
+            let removed = || Some("its node was removed".to_owned());
+            if let Some(reason) = draft.state.node(id).map_or_else(removed, |node| misplaced(node, spec)) {
+                self.remove(draft, slot, &reason);
             }
         }
         for node in draft.state.nodes() {
-            let takes = node.takes_instances();
             let slot = Slot::Node(node.id);
-            if takes && !self.is_held(slot) && node.suits(spec) {
+            if node.takes_instances() && !self.is_held(slot) && node.suits(spec) {
                 self.create(draft, slot, SlotRetry::default());
             }
         }
@@ -281,19 +273,17 @@ impl<'a> ServiceSlots<'a> {
 
     /// Stops the holder and creates a successor of the current generation, which waits until the holder has stopped.
     pub(super) fn supersede(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, reason: &str) {
-        if let Some(instance) = self.find(slot).and_then(|record| record.hold.instance()) {
+        if let Some(instance) = self.hold(slot).instance() {
             draft.set_desired(&instance, DesiredState::Stop, reason);
         }
         self.create(draft, slot, SlotRetry::default());
     }
 
     /// Starts an instance of the current generation alongside the holder. After failures, it waits for their backoff.
-    pub(super) fn start_successor(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, reason: &str) {
+    pub(super) fn start_successor(&self, draft: &mut PlanDraft<'a>, slot: Slot, reason: &str) {
         let generation = self.generation(slot);
-        let Some(record) = self.find(slot) else { return };
-        let (SlotHolder::Live(holder), range) = (record.hold, record.range.clone()) else { return };
-        let records = self.records.get(range).unwrap_or_default();
-        let failed = records.iter().filter(|i| i.generation == generation && i.has_failed());
+        let SlotHolder::Live(holder) = self.hold(slot) else { return };
+        let failed = self.records(slot).iter().filter(|i| i.generation == generation && i.has_failed());
         let last = failed.max_by_key(|instance| (instance.created_revision, instance.id));
         let mut retry =
             last.map(|last| retries::retry(last, last.observed.at.max(last.created_at))).unwrap_or_default();
@@ -330,9 +320,7 @@ impl<'a> ServiceSlots<'a> {
         }
         match self.find(slot) {
             Some(record) => record.hold = SlotHolder::Created,
-            None => {
-                self.begun.insert(slot);
-            }
+            None => _ = self.begun.insert(slot),
         }
     }
 
@@ -348,8 +336,7 @@ impl<'a> ServiceSlots<'a> {
     /// Failures of the slot's latest instance of the current generation. If it was stopped before it could exit, its
     /// successor continues the count.
     pub(super) fn failures_before(&self, slot: Slot) -> u32 {
-        let records = self.get(slot).and_then(|record| self.records.get(record.range.clone()));
-        let own = records.into_iter().flatten().filter(|i| i.generation == self.service.generation);
+        let own = self.records(slot).iter().filter(|i| i.generation == self.service.generation);
         let last = own.max_by_key(|instance| (instance.created_revision, instance.id));
         last.map_or(0, |last| last.failures + last.observed.failed_attempts())
     }
@@ -436,6 +423,19 @@ impl<'a> SlotHolder<'a> {
     }
 }
 
+/// By default, a rollback follows the update policy, except that a failed rollback is not rolled back again.
+fn policy(service: &Service) -> UpdatePolicy {
+    let ServiceSpec { update, rollback, .. } = *service.spec;
+    if !service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback) {
+        return update;
+    }
+    let failure_action = match update.failure_action {
+        FailureAction::Rollback => FailureAction::Pause,
+        action => action,
+    };
+    rollback.unwrap_or(UpdatePolicy { failure_action, canary: 0, ..update })
+}
+
 /// Whether a replica with any number can do the work of another one, also while that is still running.
 fn has_interchangeable_replicas(spec: &ServiceSpec) -> bool {
     spec.is_stateless()
@@ -459,11 +459,8 @@ fn holder<'a>(
     draft: &mut PlanDraft<'_>,
     records: &[InstanceWithNode<'a>],
 ) -> (SlotHolder<'a>, Option<InstanceWithNode<'a>>) {
-    let mut live: Vec<_> = records
-        .iter()
-        .filter(|instance| instance.is_live() && !draft.is_instance_lost(instance))
-        .copied()
-        .collect();
+    let mut live =
+        Vec::from_iter(records.iter().copied().filter(|one| one.is_live() && !draft.is_instance_lost(one)));
     let wanted = records.iter().filter(|i| i.desired == DesiredState::Run && !i.is_live() && !i.lost);
     let mut ended: Vec<InstanceWithNode<'a>> = wanted.copied().collect();
     ended.sort_by_key(|instance| (instance.created_revision, instance.id));
@@ -507,10 +504,6 @@ pub(super) fn misplaced(node: &Node, spec: &ServiceSpec) -> Option<String> {
     if let Some(value) = node.untolerated_label(spec) {
         return Some(format!("node {name} is exclusive to {value}"));
     }
-    let constraints = &spec.placement.constraints;
-    if node.satisfies(constraints) {
-        return None;
-    }
-    let failing = constraints.iter().find(|constraint| !node.satisfies([*constraint]));
-    Some(format!("node {name} does not satisfy {}", failing.map(ToString::to_string).unwrap_or_default()))
+    let failing = spec.placement.constraints.iter().find(|constraint| !node.satisfies([*constraint]))?;
+    Some(format!("node {name} does not satisfy {failing}"))
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{InstanceId, instance::Slot, service::rollout::RolloutPhase};
 use skein_master_state::{
-    command::{NewInstance, RolloutStep, RolloutVerdict},
+    command::{NewInstance, RolloutVerdict},
     state::{ClusterState, Service, completions::may_be_one_shot},
     workloads::lifecycle::StopPhase,
 };
@@ -41,8 +41,7 @@ pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, service: &'a Service, phase
     let is_rolling = service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
     let is_held = service.pending_steps().is_some() || service.held_generation().is_some();
     if is_rolling && phase == StopPhase::Stopped && !is_held {
-        let (verdict, reason) = (RolloutVerdict::Complete, String::new());
-        draft.conclude(RolloutStep { service: service.id, generation: service.generation, verdict, reason });
+        draft.conclude(service.id, service.generation, RolloutVerdict::Complete, String::new());
     }
 }
 

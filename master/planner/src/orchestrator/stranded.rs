@@ -28,14 +28,9 @@ use super::{
 pub(super) const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a rollout is in progress and the instance has waited this long solely for a node.
-pub(super) fn has_no_room(
-    draft: &mut PlanDraft<'_>,
-    slots: &ServiceSlots<'_>,
-    pending: &InstanceWithNode<'_>,
-) -> bool {
-    let Some(rollout) = slots.service.rollout.as_ref().filter(|rollout| rollout.is_in_progress()) else {
-        return false;
-    };
+pub(super) fn has_no_room(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, pending: &Instance) -> bool {
+    let rollout = slots.service.rollout.as_ref().filter(|one| one.is_in_progress() && pending.node.is_none());
+    let Some(rollout) = rollout else { return false };
     // It has waited for its dependencies, and has not been offered a node yet.
     if slots.service.is_waiting() && pending.generation == slots.service.generation {
         return false;
@@ -50,10 +45,7 @@ pub(super) fn has_no_room(
     // The release from that wait changes the rollout.
     let released_at = (pending.generation == rollout.generation).then_some(rollout.changed_at);
     let due = waits_since.max(released_at.unwrap_or_default()) + PLACEMENT_TIMEOUT;
-    if due > draft.now {
-        draft.wake(due);
-    }
-    due <= draft.now && !draft.is_returning_to_data(pending)
+    !draft.waits_until(due) && !draft.is_returning_to_data(pending)
 }
 
 /// How many instances are missing because of the rollout. Slots can swap places: a slot that did not fit may take the
@@ -66,6 +58,7 @@ pub(super) fn emptied_by_rollout(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>
         .flat_map(|(_, records)| records)
         .filter_map(|record| reached(record, InstancePhase::is_terminal))
         .collect();
+    let could_stay = |one: &InstanceWithNode<'_>| !one.lost && one.node.is_some_and(Node::takes_instances);
     let (mut lost, mut gained) = (0, 0);
     for (_, records) in slots.all() {
         let placed = || records.iter().filter(|record| record.node.is_some());
@@ -80,7 +73,7 @@ pub(super) fn emptied_by_rollout(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>
             gained += usize::from(is_new && (draft.state.is_current(live) || waited_for_exit(first, &exits)));
         } else {
             let was_replaced =
-                |r: &InstanceWithNode<'_>| end(r).is_some_and(|ended| ended > since) && node_could_keep(r);
+                |r: &InstanceWithNode<'_>| end(r).is_some_and(|ended| ended > since) && could_stay(r);
             lost += usize::from(placed().any(was_replaced));
         }
     }
@@ -103,12 +96,6 @@ fn reached(instance: &Instance, matches: fn(InstancePhase) -> bool) -> Option<(N
 /// The revision at which the instance stopped being wanted.
 fn end(instance: &Instance) -> Option<Revision> {
     instance.history.retirement().map(|step| step.revision)
-}
-
-/// Whether its node could have kept it.
-fn node_could_keep(instance: &InstanceWithNode<'_>) -> bool {
-    let takes = |node: &Node| node.takes_instances();
-    !instance.lost && instance.node.is_some_and(takes)
 }
 
 #[cfg(test)]

@@ -84,12 +84,8 @@ fn availability(room: &NodeCapacity<'_>) -> Option<FilterReason> {
 }
 
 fn constraints(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
-    if room.node.satisfies(&need.policy.constraints) {
-        return None;
-    }
-    let fails = |constraint: &&Constraint| !room.node.satisfies([*constraint]);
-    let failing = need.policy.constraints.iter().find(fails);
-    Some(FilterReason::Constraint(failing.map(ToString::to_string).unwrap_or_default()))
+    let failing = need.policy.constraints.iter().find(|one| !room.node.satisfies([*one]))?;
+    Some(FilterReason::Constraint(failing.to_string()))
 }
 
 fn devices(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {

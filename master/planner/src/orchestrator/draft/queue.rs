@@ -24,20 +24,19 @@ use skein_master_state::{
 };
 
 use super::{
-    super::{
-        PlanScope,
-        retry_pending::{RetryFilter, RetryProspect},
-    },
+    super::{PlanScope, retry_pending::RetryFilter},
     PlanDraft,
     optional::OptionalWork,
 };
 use crate::{
-    data_placement::{DataPin, PlannedNodes, Replica, has_project_data, keeps_replicas_together},
+    data_placement::{
+        DataPin, PlannedNodes, Replica, has_project_data, keeps_replicas_together, proxy_backends,
+    },
     disruption, mirrors,
     node_loss::reserve_for_stopped,
     scheduler::{
         BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementExplanation, PlacementGroup, PlacementItem,
-        Preemption, Scheduler,
+        Preemption, Scheduler, VOLUMES_ARE_ON,
     },
 };
 
@@ -48,19 +47,18 @@ const WAITS_FOR_PREDECESSOR: &str = "waiting for its predecessor to stop";
 /// An instance that needs a node, from the state or created by this plan.
 #[derive(Clone, Copy)]
 struct QueuedInstance {
-    source: QueueOrigin,
+    /// Its position among the instances that this plan creates; `None` = it is from the state.
+    created: Option<usize>,
     instance: InstanceId,
     service: ServiceId,
     generation: Generation,
     slot: Slot,
     /// Position in the queue. Instances that this plan creates come last.
     since: Revision,
-}
-
-#[derive(Clone, Copy)]
-enum QueueOrigin {
-    State,
-    Created { position: usize },
+    not_before: Timestamp,
+    /// The instance that it starts alongside.
+    beside: Option<InstanceId>,
+    moves_to: Option<NodeId>,
 }
 
 /// The pending instances of one service and generation.
@@ -76,12 +74,15 @@ struct PendingGroup<'a> {
 impl QueuedInstance {
     fn of(instance: &Instance) -> Self {
         Self {
-            source: QueueOrigin::State,
+            created: None,
             instance: instance.id,
             service: instance.service,
             generation: instance.generation,
             slot: instance.slot,
             since: instance.created_revision,
+            not_before: instance.not_before,
+            beside: instance.beside,
+            moves_to: instance.moves_to,
         }
     }
 
@@ -91,6 +92,10 @@ impl QueuedInstance {
 
     fn pin(&self, state: &ClusterState, planned: &PlannedNodes, now: Timestamp) -> Option<DataPin> {
         self.replica(state)?.pin(self.generation, planned, now)
+    }
+
+    const fn moves_alongside(&self) -> bool {
+        self.moves_to.is_some() && self.beside.is_some()
     }
 
     fn joins_first_replica(&self, spec: &ServiceSpec) -> bool {
@@ -105,8 +110,8 @@ impl QueuedInstance {
             Slot::Number(_) => data_node,
             Slot::Node(node) => Some(node),
         };
-        let service = state.service(self.service).filter(|_| follows);
-        let former_copies = match service {
+        let service = state.service(self.service);
+        let former_copies = match service.filter(|_| follows) {
             Some(service) if pinned.is_none() => state.volumes().stale_copies(service, self.slot),
             Some(service) => state.volumes().former_copies(service.id, self.slot),
             None => BTreeSet::new(),
@@ -118,12 +123,10 @@ impl QueuedInstance {
         let failed_on: Vec<_> = failed.into_iter().filter_map(|other| other.node).collect();
         let follows_data = data_node.is_some();
         let is_first = pinned.is_none() && self.slot == Slot::Number(1);
-        let common = self
-            .replica(state)
-            .filter(|one| {
-                is_first && (follows || (has_project_data(&one.service.spec) && failed_on.is_empty()))
-            })
-            .and_then(|one| one.node_for_group(planned, now));
+        let leads =
+            |one: &Replica<'_>| follows || (has_project_data(&one.service.spec) && failed_on.is_empty());
+        let first = self.replica(state).filter(|one| is_first && leads(one));
+        let common = first.and_then(|one| one.node_for_group(planned, now));
         let bound = common.map(|to| MoveTarget { to, from: None });
         PlacementItem {
             pinned,
@@ -131,9 +134,7 @@ impl QueuedInstance {
             follows_data,
             former_copies,
             failed_on,
-            prefers_permanent: state
-                .service(self.service)
-                .is_some_and(|one| disruption::prefers_permanent_node(one)),
+            prefers_permanent: service.is_some_and(|one| disruption::prefers_permanent_node(one)),
             ..PlacementItem::new(self.instance)
         }
     }
@@ -181,15 +182,10 @@ impl<'a> PlanDraft<'a> {
         groups.retain(|group| group.is_sure || scheduler.may_take(group.service, group.spec, &near));
         groups.sort_by_cached_key(|group| {
             // A replica can use another node, unless its service is global or its volumes exist already.
-            (
-                Reverse(group.priority),
-                !group.spec.mode.is_per_node(),
-                group
-                    .waiting
-                    .iter()
-                    .all(|waiting| self.state.volumes().pinned_node(waiting.service, waiting.slot).is_none()),
-                group.waiting.iter().map(|waiting| waiting.since).min(),
-            )
+            let is_new =
+                |one: &QueuedInstance| self.state.volumes().pinned_node(one.service, one.slot).is_none();
+            let since = group.waiting.iter().map(|waiting| waiting.since).min();
+            (Reverse(group.priority), !group.spec.mode.is_per_node(), group.waiting.iter().all(is_new), since)
         });
         self.place_groups(&mut scheduler, groups);
     }
@@ -224,12 +220,15 @@ impl<'a> PlanDraft<'a> {
         let known = self.state.pending().filter(|instance| !self.stops_instance(instance.id));
         let known = known.map(|instance| QueuedInstance::of(instance));
         let created = self.plan.create.iter().enumerate().map(|(position, new)| QueuedInstance {
-            source: QueueOrigin::Created { position },
+            created: Some(position),
             instance: new.id,
             service: new.service,
             generation: new.generation,
             slot: new.slot,
             since: Revision(u64::MAX),
+            not_before: new.not_before,
+            beside: new.beside,
+            moves_to: new.moves_to,
         });
         let mut groups: BTreeMap<(ServiceId, Generation), Option<PendingGroup<'a>>> = BTreeMap::new();
         for waiting in known.chain(created) {
@@ -251,29 +250,20 @@ impl<'a> PlanDraft<'a> {
         let spec = self.state.spec(service, generation)?.as_ref();
         // From the latest spec of the service.
         let priority = self.state.service(service).map_or(0, |service| service.spec.placement.priority);
-        let is_sure = match chances.prospect(service, spec, priority) {
-            RetryProspect::None => return None,
-            RetryProspect::Perhaps => false,
-            RetryProspect::Good => true,
-        };
-        Some(PendingGroup { service, spec, priority, is_sure, waiting: Vec::new() })
+        let is_sure = chances.has_good_prospect(service, spec, priority);
+        (is_sure || !chances.nodes.is_empty()).then(|| PendingGroup {
+            service,
+            spec,
+            priority,
+            is_sure,
+            waiting: Vec::new(),
+        })
     }
 
     /// Whether the instance's backoff has expired, and nothing from its slot or from the run that it replaces can still
     /// be running.
     fn may_be_placed(&mut self, waiting: &QueuedInstance) -> bool {
-        let (not_before, beside) = match waiting.source {
-            QueueOrigin::State => {
-                let known = self.state.instance(waiting.instance);
-                (known.map(|i| i.not_before), known.and_then(|i| i.beside))
-            }
-            QueueOrigin::Created { position } => {
-                let new = self.plan.create.get(position);
-                (new.map(|new| new.not_before), new.and_then(|new| new.beside))
-            }
-        };
-        if let Some(later) = not_before.filter(|not_before| *not_before > self.now) {
-            self.wake(later);
+        if self.waits_until(waiting.not_before) {
             return false;
         }
         let state = self.state;
@@ -289,8 +279,7 @@ impl<'a> PlanDraft<'a> {
                 Hold::Retired | Hold::Stopped(_) | Hold::Finished => return false,
             }
         }
-        if let Some(missing) = awaited.and_then(|service| self.release_or_missing(service)).map(str::to_owned)
-        {
+        if let Some(missing) = awaited.and_then(|service| self.release_or_missing(service)) {
             self.explain(waiting, &missing);
             return false;
         }
@@ -327,11 +316,11 @@ impl<'a> PlanDraft<'a> {
             writer.until.into_iter().for_each(|until| self.wake(until));
             return false;
         }
-        self.is_vacated(waiting, beside)
+        self.is_vacated(waiting)
     }
 
     /// Whether every predecessor has stopped, except the one that the instance starts `beside`.
-    fn is_vacated(&mut self, waiting: &QueuedInstance, beside: Option<InstanceId>) -> bool {
+    fn is_vacated(&mut self, waiting: &QueuedInstance) -> bool {
         // After a scale-down, the predecessor of the only replica can have any number.
         let others = self.state.service(waiting.service).filter(|run| {
             let spec = &run.spec;
@@ -345,7 +334,7 @@ impl<'a> PlanDraft<'a> {
             .state
             .instances_in(waiting.service, waiting.slot)
             .chain(others)
-            .filter(|other| other.id != waiting.instance && Some(other.id) != beside)
+            .filter(|other| other.id != waiting.instance && Some(other.id) != waiting.beside)
             .any(|other| other.occupies().is_some() && !self.is_instance_lost(other));
         if vacating {
             self.explain(waiting, WAITS_FOR_PREDECESSOR);
@@ -388,22 +377,17 @@ impl<'a> PlanDraft<'a> {
         let service = state.service(waiting.service).filter(|service| service.spec.has_local_volumes())?;
         let own = state.volumes().volume_names(service, waiting.slot);
         let node = state.volumes().data_node(service.id, waiting.slot);
-        state.volumes().stopped_slots().filter(|(.., cause)| cause.is_under_way()).find_map(
-            |(id, slot, cause)| {
-                let origin = state.volumes().data_node(id, slot);
-                let shares = state
-                    .volumes()
-                    .volume_names(state.service(id)?, slot)
-                    .iter()
-                    .any(|name| own.contains(name));
-                let is_there = || match node {
-                    Some(_) => node == origin,
-                    None if slot == waiting.slot || has_project_data(&service.spec) => true,
-                    None => self.may_start_on(waiting, [origin, cause.destination()]),
-                };
-                (shares && is_there()).then_some(cause)
-            },
-        )
+        let volumes = state.volumes();
+        volumes.stopped_slots().filter(|(.., cause)| cause.is_under_way()).find_map(|(id, slot, cause)| {
+            let origin = volumes.data_node(id, slot);
+            let shares = volumes.volume_names(state.service(id)?, slot).iter().any(|name| own.contains(name));
+            let is_there = || match node {
+                Some(_) => node == origin,
+                None if slot == waiting.slot || has_project_data(&service.spec) => true,
+                None => self.may_start_on(waiting, [origin, cause.destination()]),
+            };
+            (shares && is_there()).then_some(cause)
+        })
     }
 
     /// Outside projects, replicas with different numbers use the same volume only if they are on the same node.
@@ -423,9 +407,8 @@ impl<'a> PlanDraft<'a> {
         let mut work = OptionalWork::of(self.state, *service);
         let mut by_memory = BTreeMap::<u64, (Vec<_>, Vec<_>)>::new();
         for waiting in group {
-            let (moves_to, replaces) = self.succession(waiting);
-            let item = self.item(waiting);
-            let required = work.required_memory(waiting.slot, moves_to.and(replaces).is_some());
+            let (item, replaces) = (self.item(waiting), waiting.beside);
+            let required = work.required_memory(waiting.slot, waiting.moves_alongside());
             // No other node could take a replica that returns to its data, unless the first one already serves it.
             let is_extra = waiting.joins_first_replica(spec);
             let required_memory = if item.pinned.is_some() && !is_extra { 0 } else { required };
@@ -445,23 +428,18 @@ impl<'a> PlanDraft<'a> {
         items: &PlacementGroup<'a>,
     ) {
         let PlacementGroup { service, spec, .. } = items;
+        let has_data = spec.has_local_volumes() || has_project_data(spec);
         let decisions = scheduler.place(items);
         let (mut unplaced, mut pinned) = (0, Vec::new());
         for ((waiting, item), decision) in group.iter().zip(&items.items).zip(decisions) {
             match decision {
                 Ok(placed) => {
-                    self.planned.extend(
-                        (spec.has_local_volumes() || has_project_data(spec))
-                            .then_some(((*service, waiting.slot), placed.node)),
-                    );
+                    self.planned.extend(has_data.then_some(((*service, waiting.slot), placed.node)));
                     self.assign(waiting, placed);
                 }
                 Err(mut explanation) => {
-                    if item.follows_data
-                        && item.pinned == crate::data_placement::proxy_backends::tied_node(self.state, spec)
-                    {
-                        explanation =
-                            explanation.replace(crate::scheduler::VOLUMES_ARE_ON, "its proxy is on ");
+                    if item.follows_data && item.pinned == proxy_backends::tied_node(self.state, spec) {
+                        explanation = explanation.replace(VOLUMES_ARE_ON, "its proxy is on ");
                     }
                     if item.follows_data
                         && let Some(DataPin { until: Some(until), .. }) =
@@ -475,7 +453,7 @@ impl<'a> PlanDraft<'a> {
                     }
                     self.explain(waiting, &explanation);
                     // A move that starts first is dropped, so nothing would use the capacity of its victims.
-                    if let (Some(_), Some(_)) = self.succession(waiting) {
+                    if waiting.moves_alongside() {
                         continue;
                     }
                     // Preemption may choose any node, including one with a stale copy of the volumes.
@@ -550,23 +528,10 @@ impl<'a> PlanDraft<'a> {
         }
     }
 
-    /// The target node of a move, and the instance that the new one starts alongside.
-    fn succession(&self, waiting: &QueuedInstance) -> (Option<NodeId>, Option<InstanceId>) {
-        match waiting.source {
-            QueueOrigin::State => self.state.instance(waiting.instance).map(|i| (i.moves_to, i.beside)),
-            QueueOrigin::Created { position } => {
-                self.plan.create.get(position).map(|n| (n.moves_to, n.beside))
-            }
-        }
-        .unwrap_or_default()
-    }
-
     fn item(&self, waiting: &QueuedInstance) -> PlacementItem {
-        let (moves_to, beside) = self.succession(waiting);
-        let bound = moves_to.map(|to| {
-            let beside = beside.and_then(|beside| self.state.instance(beside));
-            MoveTarget { to, from: beside.and_then(|beside| beside.node) }
-        });
+        let QueuedInstance { moves_to, beside, .. } = *waiting;
+        let bound =
+            moves_to.map(|to| MoveTarget { to, from: beside.and_then(|old| self.state.instance(old)?.node) });
         let item = waiting.item(self.state, &self.planned, self.now);
         if moves_to.is_none()
             && beside.is_none()
@@ -595,10 +560,8 @@ impl<'a> PlanDraft<'a> {
     /// The node with the container in which the instance can continue.
     fn node_with_container(&self, waiting: &QueuedInstance, item: &PlacementItem) -> Option<MoveTarget> {
         let donor = self.state.container_donor(waiting.service, waiting.slot, waiting.generation)?;
-        let is_recreated = self
-            .state
-            .instance(waiting.instance)
-            .is_some_and(|one| one.node.is_none() && one.lineage.is_some());
+        let known = self.state.instance(waiting.instance);
+        let is_recreated = known.is_some_and(|one| one.node.is_none() && one.lineage.is_some());
         let to = donor.node.filter(|node| item.pinned.is_none() && !item.former_copies.contains(node))?;
         let has_refused = donor.observed.progress.phase == InstancePhase::Rejected
             || donor.has_failed() && !donor.may_have_container();
@@ -650,37 +613,23 @@ impl<'a> PlanDraft<'a> {
 
     fn assign(&mut self, waiting: &QueuedInstance, placed: NodeAllocation) {
         let NodeAllocation { node, ports, devices } = placed;
-        match waiting.source {
-            QueueOrigin::Created { position } => {
-                if let Some(new) = self.plan.create.get_mut(position) {
-                    new.placed = Some((node, ports));
-                    new.devices = devices;
-                    new.explanation.clear();
-                }
-            }
-            QueueOrigin::State if self.is_full(self.plan.place.len()) => {}
-            QueueOrigin::State => {
-                let placement = Placement { instance: waiting.instance, node, ports, devices };
-                self.plan.place.push(placement);
-            }
+        if let Some(new) = waiting.created.and_then(|position| self.plan.create.get_mut(position)) {
+            new.placed = Some((node, ports));
+            new.devices = devices;
+            new.explanation.clear();
+        } else if !self.is_full(self.plan.place.len()) {
+            self.plan.place.push(Placement { instance: waiting.instance, node, ports, devices });
         }
     }
 
     fn explain(&mut self, waiting: &QueuedInstance, text: &str) {
-        match waiting.source {
-            QueueOrigin::Created { position } => {
-                if let Some(new) = self.plan.create.get_mut(position) {
-                    text.clone_into(&mut new.explanation);
-                }
-            }
-            QueueOrigin::State => {
-                let told = self.state.instance(waiting.instance).is_some_and(|i| i.explanation == text);
-                if !told && !self.is_full(self.plan.explain.len()) {
-                    self.plan
-                        .explain
-                        .push(PendingExplanation { instance: waiting.instance, text: text.to_owned() });
-                }
-            }
+        let instance = waiting.instance;
+        if let Some(new) = waiting.created.and_then(|position| self.plan.create.get_mut(position)) {
+            text.clone_into(&mut new.explanation);
+        } else if self.state.instance(instance).is_none_or(|one| one.explanation != text)
+            && !self.is_full(self.plan.explain.len())
+        {
+            self.plan.explain.push(PendingExplanation { instance, text: text.to_owned() });
         }
     }
 }

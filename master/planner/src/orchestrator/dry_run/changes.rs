@@ -14,8 +14,8 @@ use skein_common::{
     service::{DisruptionBudget, ServiceSpec, rollout::RolloutPhase},
 };
 use skein_master_state::{
-    command::{CommandKind, Plan, Rejection},
-    state::{ClusterState, Service},
+    command::{CommandKind, Rejection},
+    state::ClusterState,
     workloads::deployments::DeployStack,
 };
 
@@ -111,16 +111,6 @@ pub fn predict_deployment(
     Ok(changes)
 }
 
-fn follow(
-    before: &ClusterState,
-    mut dry_run: DryRun,
-    planned: &[ServiceId],
-    is_awaited: &dyn Fn() -> bool,
-) -> Vec<SlotChange> {
-    let detours = run_to_completion(&mut dry_run, planned, is_awaited);
-    detours.map_or_else(Vec::new, |detours| compare(before, &dry_run.state, planned, &detours))
-}
-
 /// The spec with a pace that needs few passes and no waiting. The pace changes when instances are replaced, not which.
 fn with_fast_rollout(state: &ClusterState, known: Option<ServiceId>, spec: &ServiceSpec) -> ServiceSpec {
     let live = known.map_or(0, |id| state.instances_of(id).filter(|instance| instance.is_live()).count());
@@ -153,41 +143,36 @@ struct Detours {
     crowded: BTreeMap<InstanceId, String>,
 }
 
-/// Runs until nothing changes and no planned rollout continues. `None` = the caller has stopped waiting.
-fn run_to_completion(
-    dry_run: &mut DryRun,
+/// Runs until nothing changes and no planned rollout continues. The result is empty if the caller has stopped waiting.
+fn follow(
+    before: &ClusterState,
+    mut dry_run: DryRun,
     planned: &[ServiceId],
     is_awaited: &dyn Fn() -> bool,
-) -> Option<Detours> {
+) -> Vec<SlotChange> {
     let mut detours = Detours::default();
     let end = dry_run.state.time() + HORIZON;
     for _ in 0..MAX_PASSES {
         if !is_awaited() {
-            return None;
+            return Vec::new();
         }
         let pass = dry_run.pass();
-        detours.preempted.extend(preempted_instances(&pass.plan));
+        let stopped = pass.plan.desire.iter().filter(|wish| wish.desired == DesiredState::Stop);
+        let preempted = stopped.filter(|wish| is_preemption(&wish.reason));
+        detours.preempted.extend(preempted.map(|wish| (wish.instance, wish.reason.clone())));
         if dry_run.run_agents() || !pass.plan.is_empty() {
             continue;
         }
         let waiting = dry_run.state.pending().filter(|one| planned.contains(&one.service));
         detours.crowded.extend(waiting.filter_map(|one| Some((one.beside?, one.explanation.clone()))));
-        let rolls = planned.iter().filter_map(|id| dry_run.state.service(*id)).any(|service| rolls(service));
+        let mut rollouts = planned.iter().filter_map(|id| dry_run.state.service(*id)?.rollout.as_ref());
+        let rolls = rollouts.any(|rollout| rollout.phase == RolloutPhase::Running);
         match pass.wake_at.filter(|at| rolls && *at < end) {
             Some(at) => dry_run.pass_time(at),
             None => break,
         }
     }
-    Some(detours)
-}
-
-fn rolls(service: &Service) -> bool {
-    service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running)
-}
-
-fn preempted_instances(plan: &Plan) -> impl Iterator<Item = (InstanceId, String)> + '_ {
-    let stopped = plan.desire.iter().filter(|wish| wish.desired == DesiredState::Stop);
-    stopped.filter(|wish| is_preemption(&wish.reason)).map(|wish| (wish.instance, wish.reason.clone()))
+    compare(before, &dry_run.state, planned, &detours)
 }
 
 type SlotHolders<'a> = BTreeMap<(ServiceId, Slot), &'a Instance>;
@@ -201,6 +186,12 @@ fn holders(state: &ClusterState) -> SlotHolders<'_> {
         slots.entry((instance.service, instance.slot)).or_insert(instance);
     }
     slots
+}
+
+fn change(state: &ClusterState, instance: &Instance, what: SlotChangeKind) -> SlotChange {
+    let service_name = state.spec_of(instance).map(|spec| spec.name.clone()).unwrap_or_default();
+    let (service, name) = (instance.service, state.instance_name(instance));
+    SlotChange { service, service_name, name, what, from: None, to: None, reason: String::new() }
 }
 
 fn compare(
@@ -220,7 +211,7 @@ fn compare(
         if let Some(why) = crowded.filter(|_| same) {
             let reason =
                 format!("the old instance keeps running, because its successor cannot start first ({why})");
-            fates.push(slot_change(after, now, SlotChangeKind::Pending, from, None, reason));
+            fates.push(SlotChange { from, reason, ..change(after, now, SlotChangeKind::Pending) });
             continue;
         }
         // An instance that was pending before is reported for the planned services only.
@@ -242,43 +233,21 @@ fn compare(
             }
             (None, Some(_)) => String::new(),
         };
-        fates.push(slot_change(after, now, what, from, now.node, reason));
+        fates.push(SlotChange { from, to: now.node, reason, ..change(after, now, what) });
     }
     let gone = was.iter().filter(|(key, _)| !is.contains_key(key));
     // A finished slot of a job has no live instance, but was not removed.
     let gone = gone.filter(|(_, i)| before.spec_of(i).is_none_or(|spec| !spec.mode.is_job()));
     fates.extend(
-        gone.map(|(_, one)| slot_change(before, one, SlotChangeKind::Removed, one.node, None, String::new())),
+        gone.map(|(_, one)| SlotChange { from: one.node, ..change(before, one, SlotChangeKind::Removed) }),
     );
-    fates.extend(completed(before, after, planned));
+    // Instances of planned jobs that started and finished during the dry run.
+    let new =
+        planned.iter().flat_map(|id| after.instances_of(*id)).filter(|i| before.instance(i.id).is_none());
+    let jobs = new.filter(|i| !i.is_live() && after.spec_of(i).is_some_and(|spec| spec.mode.is_job()));
+    fates.extend(jobs.map(|i| SlotChange { to: i.node, ..change(after, i, SlotChangeKind::Created) }));
     fates.sort_by(|a, b| (a.what, &a.service_name, a.service).cmp(&(b.what, &b.service_name, b.service)));
     fates
-}
-
-/// Instances of planned jobs that started and finished during the dry run.
-fn completed(before: &ClusterState, after: &ClusterState, planned: &[ServiceId]) -> Vec<SlotChange> {
-    let mut fates = Vec::new();
-    for service in planned {
-        let new = after.instances_of(*service).filter(|i| before.instance(i.id).is_none() && !i.is_live());
-        let jobs = new.filter(|i| after.spec_of(i).is_some_and(|spec| spec.mode.is_job()));
-        fates.extend(
-            jobs.map(|i| slot_change(after, i, SlotChangeKind::Created, None, i.node, String::new())),
-        );
-    }
-    fates
-}
-
-fn slot_change(
-    state: &ClusterState,
-    instance: &Instance,
-    what: SlotChangeKind,
-    from: Option<NodeId>,
-    to: Option<NodeId>,
-    reason: String,
-) -> SlotChange {
-    let service_name = state.spec_of(instance).map(|spec| spec.name.clone()).unwrap_or_default();
-    let name = state.instance_name(instance);
-    SlotChange { service: instance.service, service_name, name, what, from, to, reason }
 }
 
 #[cfg(test)]

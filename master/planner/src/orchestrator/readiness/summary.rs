@@ -39,16 +39,14 @@ pub fn lingering(state: &ClusterState, service: &Service) -> usize {
 #[must_use]
 pub fn summary(state: &ClusterState, service: &Service, readiness: &ServiceReadiness) -> String {
     use ObstacleCause::{Deleting, DependencyFailed, Exited, PreStartFailed, PreStartRunning, RecoveryOpen};
+    // An update has no pending instance that would show the cause.
+    let is_update = service.rolls_out_from().is_some();
     match (&readiness.obstacle, &service.job) {
-        (Some(obstacle), _)
-            if matches!(obstacle.cause, PreStartRunning | PreStartFailed | DependencyFailed | Exited) =>
-        {
-            obstacle.message.clone()
-        }
-        // An update has no pending instance that would show the cause.
-        (Some(obstacle), None)
-            if obstacle.cause == ObstacleCause::WaitingForDependencies
-                && service.rolls_out_from().is_some() =>
+        (Some(obstacle), job)
+            if matches!(obstacle.cause, PreStartRunning | PreStartFailed | DependencyFailed | Exited)
+                || (obstacle.cause == ObstacleCause::WaitingForDependencies
+                    && job.is_none()
+                    && is_update) =>
         {
             obstacle.message.clone()
         }

@@ -11,7 +11,7 @@ use skein_common::{
     service::{UpdateOrder, rollout::RolloutPhase},
 };
 
-use super::{is_chosen_move, policy};
+use super::is_chosen_move;
 use crate::orchestrator::{draft::PlanDraft, pulls, rollout_outcome, slots::ServiceSlots, stranded};
 
 /// How long a successor waits for a node that a pool may add.
@@ -23,10 +23,9 @@ pub(super) fn of_moves<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'
         if successor.node.is_some() || successor.failures > 0 || !is_chosen_move(draft, slots, &holder) {
             continue;
         }
-        let due = successor.created_at + stranded::PLACEMENT_TIMEOUT;
-        if due > draft.now {
-            draft.wake(due);
-        } else if can_spare(draft, slots, slot, 1) {
+        if !draft.waits_until(successor.created_at + stranded::PLACEMENT_TIMEOUT)
+            && can_spare(draft, slots, slot, 1)
+        {
             slots.hand_over(draft, slot, "its node is drained, and its successor does not fit alongside it");
         }
     }
@@ -42,7 +41,7 @@ pub(super) fn of_update<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<
     if state.instances_of(slots.service.id).any(|one| one.is_lingering()) {
         return None;
     }
-    let must_serve = u32::from(policy(slots.service).order != UpdateOrder::Automatic);
+    let must_serve = u32::from(slots.policy.order != UpdateOrder::Automatic);
     for (slot, holder, successor) in slots.successions() {
         let is_stuck = successor.node.is_none()
             && successor.failures == 0
@@ -50,13 +49,12 @@ pub(super) fn of_update<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<
             && !state.is_current(&holder)
             && state.is_serving(&holder)
             && stranded::has_no_room(draft, slots, &successor);
-        if !is_stuck || rollout_outcome::awaits_previous_batch(draft, slots, &policy(slots.service)) {
+        if !is_stuck || rollout_outcome::awaits_previous_batch(draft, slots) {
             continue;
         }
-        let due = successor.created_at + POOL_TIMEOUT;
-        if due > draft.now && state.pools().any(|pool| pool.spec.max > 0) {
-            draft.wake(due);
-        } else if can_spare(draft, slots, slot, must_serve)
+        let may_grow = state.pools().any(|pool| pool.spec.max > 0);
+        if !(may_grow && draft.waits_until(successor.created_at + POOL_TIMEOUT))
+            && can_spare(draft, slots, slot, must_serve)
             && let Some(node) = draft.node_after(&holder, successor.generation)
         {
             match pulls::may_stop(draft, slots, slot, Some(node)) {
