@@ -458,14 +458,10 @@ fn check_names(text: Option<&str>, wrong: &mut Vec<String>) -> Option<NamesConfi
 }
 
 fn check_disk_limit(text: Option<&str>, wrong: &mut Vec<String>) -> Option<u8> {
-    let text = match text {
-        None => return Some(DEFAULT_IMAGE_DISK_LIMIT),
-        Some("off") => return None,
-        Some(text) => text,
-    };
+    let Some(text) = text else { return Some(DEFAULT_IMAGE_DISK_LIMIT) };
     let percent = text.strip_suffix('%').unwrap_or(text).trim().parse().ok();
     let percent = percent.filter(|percent| (1..=99).contains(percent));
-    if percent.is_none() {
+    if percent.is_none() && text != "off" {
         wrong.push(format!("image-disk-limit: {text:?} must be off or between 1% and 99%"));
     }
     percent
@@ -481,16 +477,9 @@ fn check_join(text: &str, wrong: &mut Vec<String>) -> Option<JoinTarget> {
     if text.trim().is_empty() || LocalMaster::parse(text).is_some() {
         return None;
     }
-    match text.parse::<JoinTarget>() {
-        Ok(target) => {
-            check_masters("join", &target.masters.join(","), wrong);
-            Some(target)
-        }
-        Err(error) => {
-            wrong.push(format!("join: {error}"));
-            None
-        }
-    }
+    let target = text.parse::<JoinTarget>().map_err(|error| wrong.push(format!("join: {error}"))).ok()?;
+    check_masters("join", &target.masters.join(","), wrong);
+    Some(target)
 }
 
 fn check_masters(key: &str, text: &str, wrong: &mut Vec<String>) -> Vec<String> {

@@ -106,7 +106,7 @@ impl Credentials {
     /// A file is corrupt.
     pub(crate) fn open(
         folder: Option<&Path>,
-        target: Option<JoinTarget>,
+        mut target: Option<JoinTarget>,
     ) -> Result<Self, OpenCredentialsError> {
         let saved = folder.map(|folder| SavedCredentials::load(folder, target.is_some())).transpose()?;
         let saved = saved.unwrap_or_default();
@@ -114,11 +114,7 @@ impl Credentials {
             let (own, pin) = (saved.membership.as_ref(), target.token.pin);
             own.is_some_and(|own| !pin.is_some_and(|pin| own.has_pin(pin)))
         };
-        let (target, others) = match target {
-            Some(target) if is_other(&target) => (None, true),
-            target => (target, false),
-        };
-        if others {
+        if target.take_if(|target| is_other(target)).is_some() {
             tracing::warn!(
                 "ignoring a join token for another cluster; to move this node to that cluster, \
                  remove its data directory"
@@ -277,15 +273,11 @@ impl Credentials {
         };
         // The key is saved first. If the response is lost, the masters recognize the retry by its key, and it does not
         // consume another use of the token.
-        let key = match self.key() {
-            Some(key) => key.clone(),
-            None => {
-                let key = NodeKey::generate();
-                saved::save_key(self.folder.as_deref(), &key).map_err(CredentialsError::Save)?;
-                self.saved.key = Some(key.clone());
-                key
-            }
-        };
+        let key = self.key().cloned().unwrap_or_else(NodeKey::generate);
+        if self.key().is_none() {
+            saved::save_key(self.folder.as_deref(), &key).map_err(CredentialsError::Save)?;
+            self.saved.key = Some(key.clone());
+        }
         let master = MasterTarget { address: address.to_owned(), trust: trust(pin, &key)? };
         let request = v1::JoinNodeRequest {
             token: target.token.to_string(),
@@ -322,15 +314,11 @@ impl Credentials {
     async fn renew(&mut self, master: &MasterTarget) -> Result<(), CredentialsError> {
         // The masters know the key in use, so its predecessor can be removed.
         self.promote().map_err(CredentialsError::Save)?;
-        let next = match &self.saved.next {
-            Some(next) => next.clone(),
-            None => {
-                let next = NodeKey::generate();
-                saved::save_next_key(self.folder.as_deref(), &next).map_err(CredentialsError::Save)?;
-                self.saved.next = Some(next.clone());
-                next
-            }
-        };
+        let next = self.saved.next.clone().unwrap_or_else(NodeKey::generate);
+        if self.saved.next.is_none() {
+            saved::save_next_key(self.folder.as_deref(), &next).map_err(CredentialsError::Save)?;
+            self.saved.next = Some(next.clone());
+        }
         let key_digest = digest(&public_key(&next.key)).0.to_vec().into();
         let request = v1::RenewNodeKeyRequest { key_digest };
         let answer = await_response(client(master).await?.renew_node_key(request)).await?;

@@ -36,7 +36,7 @@ use self::shared_version::{VolumeUser, is_of_stopped_service, versions_of_others
 use crate::{
     host::selinux,
     images::puller::ImagePuller,
-    migrate,
+    migrate::project_files::{has_file_volume, move_file_into_volume, unmigrated_copies},
     runtime::{
         ContainerConfig, ContainerIdentity, ContainerRuntime, FILE_VOLUMES, Owner, PROJECT_FILES_LABEL,
         RuntimeError,
@@ -120,10 +120,7 @@ impl ProjectFiles {
     /// Puts the records of version 0.4 next to their volumes, where backups and copies find them. If this fails, the
     /// next container of each volume does it.
     async fn migrate_records(self) -> Option<()> {
-        for (volume, copy) in
-            migrate::project_files::unmigrated_copies(&*self.runtime, self.owner, &self.directory().ok()?)
-                .await?
-        {
+        for (volume, copy) in unmigrated_copies(&*self.runtime, self.owner, &self.directory().ok()?).await? {
             let _lock = self.lock(format!("{VOLUME}{volume}")).await;
             drop(task::spawn_blocking(move || copy.version()).await);
         }
@@ -154,14 +151,7 @@ impl ProjectFiles {
                 let copy = self.locate(mount, &name, identity).await?;
                 if let Some(file) = copy.file_outside_volume() {
                     let users = bind_users(others, &name);
-                    migrate::project_files::move_file_into_volume(
-                        &*self.runtime,
-                        self.owner,
-                        &copy,
-                        &file,
-                        &users,
-                    )
-                    .await?;
+                    move_file_into_volume(&*self.runtime, self.owner, &copy, &file, &users).await?;
                 }
                 let is_restart = identity.attempt > 1;
                 let in_use =
@@ -233,7 +223,7 @@ impl ProjectFiles {
     /// Creates the mount's volume if it is missing.
     async fn locate(&self, mount: &Mount, name: &str, user: &ContainerIdentity) -> io::Result<ProjectCopy> {
         let mut copy = ProjectCopy { directory: self.directory()?.join(name), volume: None };
-        let exists = || migrate::project_files::has_file_volume(&*self.runtime, self.owner, mount);
+        let exists = || has_file_volume(&*self.runtime, self.owner, mount);
         if mount.storage().is_volume()
             || (mount.storage().is_node_local() && (copy.has_moved_into_volume() || exists().await?))
         {
@@ -307,12 +297,8 @@ impl ProjectFiles {
             }
         });
         join_all(updates).await;
-        drop(
-            links::remove_unused(directory, |lineage| {
-                assignments().iter().any(|one| one.lineage() == lineage)
-            })
-            .await,
-        );
+        let is_used = |lineage| assignments().iter().any(|one| one.lineage() == lineage);
+        drop(links::remove_unused(directory, is_used).await);
         let is_empty = |lock: &Mutex<LastVersion>| lock.try_lock().is_ok_and(|last| last.is_none());
         self.copies.lock().retain(|_, lock| Arc::strong_count(lock) > 1 || !is_empty(lock));
     }

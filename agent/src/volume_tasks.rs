@@ -155,8 +155,7 @@ impl VolumeTaskServer {
         data_dir.as_deref().into_iter().for_each(staging::recover);
         let paused = PausedContainers::load(data_dir.clone(), stop.clone());
         paused.recover(&runtime, &tracker);
-        let (has_recovered_copies, tasks) = (Arc::default(), tracker.clone());
-        let node = VolumeTaskContext {
+        let node = Arc::new(VolumeTaskContext {
             runtime,
             worker,
             id,
@@ -170,10 +169,9 @@ impl VolumeTaskServer {
             paused: Arc::new(paused),
             overruns: Arc::default(),
             frozen: Arc::default(),
-            has_recovered_copies,
-            tracker: tasks,
-        };
-        let node = Arc::new(node);
+            has_recovered_copies: Arc::default(),
+            tracker: tracker.clone(),
+        });
         tracker
             .spawn(stop.clone().run_until_cancelled_owned(copy::recover_at_start(Arc::clone(&node))).boxed());
         Self { node, streams: LeaderStreams::new(TASKS, tracker, stop) }

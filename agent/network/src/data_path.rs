@@ -22,6 +22,7 @@ use crate::{
     ipv6,
     keys::PrivateKey,
     links,
+    loopback_addresses::LoopbackInterface,
     nft::{self, TableFingerprint, run_nft},
     plan::NodePlan,
     routes::{self, Route},
@@ -73,7 +74,7 @@ impl DataPath {
     /// Like [`Self::start`], on a node that has used the `claimed` instance ranges before.
     pub(crate) fn resume(mut plan: NodePlan, claimed: &[Ipv4Network]) -> io::Result<Self> {
         // Agents of 0.4 did not record their ranges, but their address is still there.
-        if !(claimed.is_empty() && links::on_loopback()?.contains(&plan.address)) {
+        if !(claimed.is_empty() && LoopbackInterface::routed().own_addresses()?.contains(&plan.address)) {
             routes::check_overlap(&plan.settings, claimed)?;
         }
         remove_previous_addresses(&plan).map_err(failed_to("remove the node's previous address"))?;
@@ -184,7 +185,9 @@ impl DataPath {
         routes::replace_all(IpFamily::V4, &BTreeSet::new())?;
         plan.settings.instance_addresses.iter().copied().try_for_each(routes::remove_rules)?;
         routes::remove_rules_around(&plan.settings.instance_addresses)?;
-        [plan.settings.gateway, plan.address].into_iter().try_for_each(links::remove_from_loopback)?;
+        for address in [plan.settings.gateway, plan.address] {
+            LoopbackInterface::routed().remove_address(address)?;
+        }
         run_nft(table::DELETE)?;
         OtherFirewalls::close()
     }
@@ -303,11 +306,11 @@ fn drop_unusable_ipv6(plan: &mut NodePlan, is_rejected: bool) {
 
 /// A machine that lost its data directory returns as a new node, and another node may receive its old address.
 fn remove_previous_addresses(plan: &NodePlan) -> io::Result<()> {
-    for address in links::on_loopback()? {
+    for address in LoopbackInterface::routed().own_addresses()? {
         if ![plan.settings.gateway, plan.address].contains(&address) {
             // The tunnel has the address too.
             Tunnel::remove()?;
-            links::remove_from_loopback(address)?;
+            LoopbackInterface::routed().remove_address(address)?;
         }
     }
     Ok(())
@@ -317,5 +320,6 @@ fn add_rules_and_addresses(plan: &NodePlan) -> io::Result<()> {
     let mut ranges = plan.settings.instance_addresses.iter().copied().chain([guests::range()]);
     ranges.try_for_each(routes::add_rules).map_err(failed_to("add routing rules"))?;
     let mut addresses = [plan.settings.gateway, plan.address].into_iter();
-    addresses.try_for_each(links::add_to_loopback).map_err(failed_to("add the node's addresses"))
+    let added = addresses.try_for_each(|address| LoopbackInterface::routed().add_address(address));
+    added.map_err(failed_to("add the node's addresses"))
 }

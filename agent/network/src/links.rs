@@ -21,12 +21,9 @@ use rustix::io::Errno;
 use crate::netlink::{Netlink, unless};
 
 pub(crate) const TUNNEL: &str = "skein0";
-const LOOPBACK: u32 = 1;
 /// Respond for all addresses but those of host scope. The higher of the interface's and the machine's value applies,
 /// so this overrides the 1 or 2 of hardening profiles, which require a common subnet.
 const ARP_IGNORE: i32 = 3;
-/// Has the form of the labels of service addresses, to which the agent never binds a container's port.
-const LOOPBACK_LABEL: &str = "lo:skein-routed";
 
 /// The node's end of an instance's veth pair. The name depends only on the address, so that the instance's rules can
 /// exist before its container does.
@@ -119,9 +116,8 @@ pub(crate) fn bring_up(
     // The reverse path filter would otherwise hit the routing rule for unmarked packets.
     sysctls.src_vmark = 1;
     sysctls.route_localnet = route_localnet.into();
-    attributes.push(LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(
-        sysctls,
-    )])]));
+    let ipv4 = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(sysctls)]);
+    attributes.push(LinkAttribute::AfSpecUnspec(vec![ipv4]));
     set_up(&netlink, name, attributes)
 }
 
@@ -133,8 +129,7 @@ pub(crate) fn set_up(netlink: &Netlink, name: &str, attributes: Vec<LinkAttribut
 
 /// Adds a point-to-point address, for which the kernel adds a route to `peer`.
 pub(crate) fn add_address(link: u32, local: Ipv4Addr, peer: Ipv4Addr) -> io::Result<()> {
-    let request = Message::NewAddress(address(link, local, peer));
-    unless(Errno::EXIST, Netlink::route()?.change(request, NLM_F_CREATE | NLM_F_EXCL)).map(drop)
+    Netlink::route()?.add(Message::NewAddress(address(link, local, peer)))
 }
 
 /// The address is usable immediately, without duplicate address detection.
@@ -144,8 +139,7 @@ pub(crate) fn add_ipv6_address(link: u32, address: IpAddr) -> io::Result<()> {
     (header.family, header.prefix_len) = (AddressFamily::Inet6, 128);
     (header.index, header.flags) = (link, AddressHeaderFlags::Nodad);
     message.attributes = vec![AddressAttribute::Local(address)];
-    unless(Errno::EXIST, Netlink::route()?.change(Message::NewAddress(message), NLM_F_CREATE | NLM_F_EXCL))
-        .map(drop)
+    Netlink::route()?.add(Message::NewAddress(message))
 }
 
 /// Adds a route to the other end of the link.
@@ -176,28 +170,13 @@ pub(crate) fn add_neighbor(
     Netlink::route()?.change(Message::NewNeighbour(entry), NLM_F_CREATE | NLM_F_REPLACE)
 }
 
-pub(crate) fn add_to_loopback(own: Ipv4Addr) -> io::Result<()> {
-    add_address(LOOPBACK, own, own)
-}
-
-/// Returns the addresses that this or an earlier run has added to the loopback interface.
-pub(crate) fn on_loopback() -> io::Result<Vec<Ipv4Addr>> {
-    crate::loopback_addresses::with_label(LOOPBACK_LABEL)
-}
-
-pub(crate) fn remove_from_loopback(own: Ipv4Addr) -> io::Result<()> {
-    let request = Message::DelAddress(address(LOOPBACK, own, own));
-    unless(Errno::ADDRNOTAVAIL, Netlink::route()?.change(request, 0)).map(drop)
-}
-
 pub(crate) fn address(link: u32, local: Ipv4Addr, peer: Ipv4Addr) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = AddressFamily::Inet;
     message.header.prefix_len = 32;
     message.header.index = link;
     // A narrow scope keeps the kernel and other software from using it as the machine's address.
-    message.header.scope = if link == LOOPBACK { AddressScope::Host } else { AddressScope::Link };
+    message.header.scope = AddressScope::Link;
     message.attributes = vec![AddressAttribute::Local(local.into()), AddressAttribute::Address(peer.into())];
-    message.attributes.extend((link == LOOPBACK).then(|| AddressAttribute::Label(LOOPBACK_LABEL.to_owned())));
     message
 }

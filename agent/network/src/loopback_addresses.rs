@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
+use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage as Message,
     address::{AddressAttribute, AddressMessage, AddressScope},
@@ -19,7 +19,10 @@ use netlink_packet_route::{
 use rustix::io::Errno;
 use skein_common::NodeId;
 
-use crate::netlink::{Netlink, unless};
+use crate::{
+    links,
+    netlink::{Netlink, unless},
+};
 
 /// The kernel's index of the loopback interface in every network namespace.
 const LOOPBACK: u32 = 1;
@@ -39,6 +42,12 @@ struct InterfaceAddress {
 }
 
 impl LoopbackInterface {
+    /// For the addresses of a routed network. The label has the form of those of service addresses, to which the agent
+    /// never binds a container's port.
+    pub(crate) fn routed() -> Self {
+        Self { label: "lo:skein-routed".into() }
+    }
+
     /// # Errors
     /// The process is not permitted to change addresses.
     pub fn open(node: NodeId) -> io::Result<Self> {
@@ -55,8 +64,7 @@ impl LoopbackInterface {
     /// # Errors
     /// The kernel rejects the request.
     pub fn add_address(&self, address: Ipv4Addr) -> io::Result<()> {
-        let request = Message::NewAddress(self.message(address));
-        unless(Errno::EXIST, Netlink::route()?.change(request, NLM_F_CREATE | NLM_F_EXCL)).map(drop)
+        Netlink::route()?.add(Message::NewAddress(self.message(address)))
     }
 
     /// Removes the address if this node added it.
@@ -74,7 +82,7 @@ impl LoopbackInterface {
     /// # Errors
     /// The netlink request fails.
     pub fn own_addresses(&self) -> io::Result<Vec<Ipv4Addr>> {
-        with_label(&self.label)
+        Ok(all()?.into_iter().filter(|held| held.label == *self.label).map(|held| held.address).collect())
     }
 
     /// Returns the first address of an interface.
@@ -86,16 +94,9 @@ impl LoopbackInterface {
     }
 
     fn message(&self, address: Ipv4Addr) -> AddressMessage {
-        let mut message = AddressMessage::default();
-        message.header.family = AddressFamily::Inet;
-        message.header.prefix_len = 32;
-        message.header.index = LOOPBACK;
+        let mut message = links::address(LOOPBACK, address, address);
         message.header.scope = AddressScope::Host;
-        message.attributes = vec![
-            AddressAttribute::Address(address.into()),
-            AddressAttribute::Local(address.into()),
-            AddressAttribute::Label(self.label.to_string()),
-        ];
+        message.attributes.push(AddressAttribute::Label(self.label.to_string()));
         message
     }
 }
@@ -120,10 +121,6 @@ fn label(node: NodeId) -> String {
     let id = node.to_string();
     let room = LONGEST_LABEL - "lo:".len();
     format!("lo:{}", id.get(id.len().saturating_sub(room)..).unwrap_or(&id))
-}
-
-pub(crate) fn with_label(label: &str) -> io::Result<Vec<Ipv4Addr>> {
-    Ok(all()?.into_iter().filter(|held| held.label == label).map(|held| held.address).collect())
 }
 
 fn all() -> io::Result<Vec<InterfaceAddress>> {

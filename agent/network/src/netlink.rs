@@ -3,8 +3,8 @@
 use std::{convert::Infallible, io, os::fd::OwnedFd};
 
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage, NetlinkPayload,
-    NetlinkSerializable,
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
+    NetlinkPayload, NetlinkSerializable,
 };
 use rustix::{
     buffer::spare_capacity,
@@ -47,6 +47,11 @@ impl Netlink {
 
     pub(crate) fn change(&self, request: impl NetlinkSerializable, flags: u16) -> io::Result<()> {
         self.for_each(request, flags, |Unparsed| {})
+    }
+
+    /// Adds an object unless it exists.
+    pub(crate) fn add(&self, request: impl NetlinkSerializable) -> io::Result<()> {
+        unless(Errno::EXIST, self.change(request, NLM_F_CREATE | NLM_F_EXCL)).map(drop)
     }
 
     pub(crate) fn get<T>(&self, request: T, flags: u16) -> io::Result<Vec<T>>

@@ -34,12 +34,8 @@ pub(crate) async fn resolve_hosts(
     facts: &watch::Sender<LocalFacts>,
 ) {
     let names_in = |view: &NetworkView| -> BTreeSet<String> {
-        view.peers
-            .values()
-            .filter_map(|peer| peer.host.as_ref())
-            .filter(|host| literal(host).is_none())
-            .cloned()
-            .collect()
+        let hosts = view.peers.values().filter_map(|peer| peer.host.as_ref());
+        hosts.filter(|host| literal(host).is_none()).cloned().collect()
     };
     loop {
         let names = names_in(&view.borrow());

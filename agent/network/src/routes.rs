@@ -149,13 +149,8 @@ pub(crate) fn default_gateway() -> Option<Ipv4Addr> {
 
 /// Gives the probe's namespace its default route.
 pub(crate) fn add_default(namespace: &Netlink, link: u32, gateway: Ipv4Addr) -> io::Result<()> {
-    let route = Route {
-        to: Ipv4Network::cut(gateway, 0),
-        metric: 0,
-        link: Some(link),
-        via: Some(gateway),
-        source: None,
-    };
+    let to = Ipv4Network::cut(gateway, 0);
+    let route = Route { to, metric: 0, link: Some(link), via: Some(gateway), source: None };
     namespace.change(Message::NewRoute(route.message(V4)), NLM_F_CREATE)
 }
 
@@ -219,12 +214,9 @@ pub(crate) fn remove_rules(range: Ipv4Network) -> io::Result<()> {
     delete_rules(rules(V4.range(range)))
 }
 
-pub(crate) fn insert_rules(rules: impl Iterator<Item = RuleMessage>) -> io::Result<()> {
+pub(crate) fn insert_rules(mut rules: impl Iterator<Item = RuleMessage>) -> io::Result<()> {
     let netlink = Netlink::route()?;
-    for rule in rules {
-        unless(Errno::EXIST, netlink.change(Message::NewRule(rule), NLM_F_CREATE | NLM_F_EXCL))?;
-    }
-    Ok(())
+    rules.try_for_each(|rule| netlink.add(Message::NewRule(rule)))
 }
 
 pub(crate) fn delete_rules(mut rules: impl Iterator<Item = RuleMessage>) -> io::Result<()> {

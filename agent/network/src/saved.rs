@@ -71,10 +71,9 @@ impl SavedNetwork {
         }
         Ok(saved.map(|Stored { keys, mut view, hosts, fallbacks, id }| {
             for address in &fallbacks {
-                view.members
-                    .get_mut(address)
-                    .into_iter()
-                    .for_each(|member| member.state = MemberState::Fallback);
+                if let Some(member) = view.members.get_mut(address) {
+                    member.state = MemberState::Fallback;
+                }
             }
             journal::replay(directory, id, &mut view);
             Self { keys, view, hosts }

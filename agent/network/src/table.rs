@@ -131,11 +131,8 @@ impl Table {
             emit(command, name, &format!("{{ type {}; }}", set.data_type));
         }
         for (name, chain) in only_in(&self.chains, &old.chains) {
-            emit(
-                "add chain",
-                name,
-                &chain.hook.map(|hook| format!("{{ type {hook}; }}")).unwrap_or_default(),
-            );
+            let hook = chain.hook.map(|hook| format!("{{ type {hook}; }}"));
+            emit("add chain", name, &hook.unwrap_or_default());
         }
         for (name, _) in changed(&old.chains, &self.chains) {
             emit("flush chain", name, "");

@@ -108,14 +108,8 @@ impl Tunnel {
             Some(InfoKind::Vxlan) => "vxlan",
             _ => "wireguard-go",
         };
-        Ok(Some(Self {
-            index: link.index,
-            implementation,
-            key: key.public,
-            families,
-            peers: plan.peers.clone(),
-            ungreeted,
-        }))
+        let (key, peers) = (key.public, plan.peers.clone());
+        Ok(Some(Self { index: link.index, implementation, key, families, peers, ungreeted }))
     }
 
     /// Starts a handshake with each new peer. One that has a session from before a reboot would otherwise keep using

@@ -6,14 +6,11 @@ use crate::runtime::docker::DevicePaths;
 
 pub(super) fn check(texts: &[String], wrong: &mut Vec<String>) -> Vec<GenericResource> {
     let texts = texts.iter().map(|text| text.trim()).filter(|text| !text.is_empty());
-    let parsed = texts.filter_map(|text| {
-        let parsed = parse(text);
-        if parsed.is_none() {
-            wrong.push(format!("resource: {text:?} must be NAME=COUNT or NAME=COUNT:MODEL, e.g. gpu=4:A100"));
-        }
-        parsed
-    });
-    parsed.collect()
+    let mut invalid = |text: &str| {
+        wrong.push(format!("resource: {text:?} must be NAME=COUNT or NAME=COUNT:MODEL, e.g. gpu=4:A100"));
+        None
+    };
+    texts.filter_map(|text| parse(text).or_else(|| invalid(text))).collect()
 }
 
 fn parse(text: &str) -> Option<GenericResource> {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use skein_common::image::{ImageBlob, ImageManifest};
 use skein_images::{BlobStatus, BlobStore};
 use skein_proto::v1::{
-    self, ServeImageTasksRequest as TaskResult, agent_service_client::AgentServiceClient,
+    self, ImageOrigin, ServeImageTasksRequest as TaskResult, agent_service_client::AgentServiceClient,
     serve_image_tasks_response::Task,
 };
 use tokio::{
@@ -58,15 +58,8 @@ impl ImageTaskServer {
         let streams = LeaderStreams::new(MAX_STREAMS, tracker.clone(), stop.clone());
         // The leader's pulls are for services that still run. An instance that waits for its image may replace a lost one.
         let puller = puller.with_own_queue();
-        Self {
-            streams,
-            runner: TaskRunner {
-                runtime: Arc::clone(runtime),
-                puller,
-                written: Arc::default(),
-                backups: Arc::default(),
-            },
-        }
+        let (runtime, (written, backups)) = (Arc::clone(runtime), Default::default());
+        Self { streams, runner: TaskRunner { runtime, puller, written, backups } }
     }
 
     pub(crate) fn start(&self, master: &MasterTarget, start: v1::StartImageTasks) {
@@ -103,11 +96,7 @@ impl TaskRunner {
         match task.ok_or("the agent does not support this task: upgrade it")? {
             Task::Inspect(image) => {
                 if let Some(found) = puller.tracker.inspect(&**runtime, &image).await? {
-                    result.set_origin(if found.is_own {
-                        v1::ImageOrigin::Local
-                    } else {
-                        v1::ImageOrigin::Registry
-                    });
+                    result.set_origin(if found.is_own { ImageOrigin::Local } else { ImageOrigin::Registry });
                     (result.digest, result.has_other_version) = (found.digest, found.has_other_version);
                 }
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use skein_agent_balancer::{MeasuredDescriptors, MeasuredInstance, MeasuredPort};
 use skein_common::metric::{
     exposition::ExpositionWriter,
-    load::{EjectionCause, LatencyHistogram, RequestCounts, bucket_start},
+    load::{EjectionCause, bucket_start},
 };
 
 use super::page::{Figure, ScrapePage};
@@ -16,22 +16,38 @@ use super::page::{Figure, ScrapePage};
 /// The histogram's bucket bounds are 2ⁿ µs, from half a millisecond to 33 s.
 const BOUNDS: std::ops::RangeInclusive<u32> = 9..=25;
 
+const PORT_FIGURES: [Figure<MeasuredPort>; 5] = [
+    ("skein_balancer_endpoints", |port| port.instances.len() as u64),
+    ("skein_balancer_waiting_requests", |port| port.front.waiting.into()),
+    ("skein_balancer_refused_requests_total", |port| port.front.refused),
+    ("skein_balancer_connections", |port| port.front.connected.into()),
+    ("skein_balancer_connections_total", |port| port.front.connections),
+];
+const COUNTERS: [Figure<MeasuredInstance>; 5] = [
+    ("skein_balancer_tries_total", |one| one.counts.tries),
+    ("skein_balancer_retries_total", |one| one.counts.retries),
+    ("skein_balancer_ejections_total", |one| one.counts.ejections),
+    ("skein_balancer_received_bytes_total", |one| one.counts.bytes_in),
+    ("skein_balancer_sent_bytes_total", |one| one.counts.bytes_out),
+];
+
 /// The labels of one series, in the order in which they are written.
 type SeriesLabels = Vec<(&'static str, String)>;
 
 pub fn write(page: &mut ScrapePage, ports: &[MeasuredPort]) {
-    write_ports(page, ports);
+    write_figures(page, &Vec::from_iter(ports.iter().map(|port| (port_labels(port), port))), &PORT_FIGURES);
     let instances: Vec<(SeriesLabels, &MeasuredInstance)> = ports
         .iter()
         .flat_map(|port| port.instances.iter().map(move |instance| (series(port, instance), instance)))
         .collect();
-    write_gauges(page, &instances);
-    write_counters(page, &instances);
+    write_figures(page, &instances, &[("skein_balancer_in_flight_requests", |one| one.in_flight.into())]);
+    write_ejections(page, &instances);
+    write_figures(page, &instances, &COUNTERS);
     write_request_outcomes(page, &instances);
     let name = "skein_balancer_latency_seconds";
     page.head(name);
     for (series, instance) in &instances {
-        write_histogram(&mut page.0, name, series, &instance.counts.latencies, instance.latency_sum);
+        write_histogram(&mut page.0, name, series, instance);
     }
 }
 
@@ -61,28 +77,17 @@ fn pairs(labels: &SeriesLabels) -> Vec<(&str, &str)> {
     labels.iter().map(|(name, value)| (*name, value.as_str())).collect()
 }
 
-fn write_ports(page: &mut ScrapePage, ports: &[MeasuredPort]) {
-    let families: [Figure<MeasuredPort>; 5] = [
-        ("skein_balancer_endpoints", |port| port.instances.len() as u64),
-        ("skein_balancer_waiting_requests", |port| port.front.waiting.into()),
-        ("skein_balancer_refused_requests_total", |port| port.front.refused),
-        ("skein_balancer_connections", |port| port.front.connected.into()),
-        ("skein_balancer_connections_total", |port| port.front.connections),
-    ];
-    for (name, figure) in families {
+/// A family without samples keeps its head.
+fn write_figures<T>(page: &mut ScrapePage, items: &[(SeriesLabels, &T)], figures: &[Figure<T>]) {
+    for (name, figure) in figures {
         page.head(name);
-        for port in ports {
-            page.0.sample(name, &pairs(&port_labels(port)), &[], figure(port));
+        for (series, item) in items {
+            page.0.sample(name, &pairs(series), &[], figure(item));
         }
     }
 }
 
-fn write_gauges(page: &mut ScrapePage, instances: &[(SeriesLabels, &MeasuredInstance)]) {
-    let name = "skein_balancer_in_flight_requests";
-    page.head(name);
-    for (series, instance) in instances {
-        page.0.sample(name, &pairs(series), &[], instance.in_flight);
-    }
+fn write_ejections(page: &mut ScrapePage, instances: &[(SeriesLabels, &MeasuredInstance)]) {
     let name = "skein_balancer_instance_out";
     page.head(name);
     for (series, out) in instances.iter().filter_map(|(series, instance)| Some((series, instance.out?))) {
@@ -94,22 +99,6 @@ fn write_gauges(page: &mut ScrapePage, instances: &[(SeriesLabels, &MeasuredInst
             EjectionCause::Check => "check",
         };
         page.0.sample(name, &pairs(series), &[("cause", cause)], 1);
-    }
-}
-
-fn write_counters(page: &mut ScrapePage, instances: &[(SeriesLabels, &MeasuredInstance)]) {
-    let families: [Figure<RequestCounts>; 5] = [
-        ("skein_balancer_tries_total", |counts| counts.tries),
-        ("skein_balancer_retries_total", |counts| counts.retries),
-        ("skein_balancer_ejections_total", |counts| counts.ejections),
-        ("skein_balancer_received_bytes_total", |counts| counts.bytes_in),
-        ("skein_balancer_sent_bytes_total", |counts| counts.bytes_out),
-    ];
-    for (name, figure) in families {
-        page.head(name);
-        for (series, instance) in instances {
-            page.0.sample(name, &pairs(series), &[], figure(&instance.counts));
-        }
     }
 }
 
@@ -132,13 +121,8 @@ fn write_request_outcomes(page: &mut ScrapePage, instances: &[(SeriesLabels, &Me
     }
 }
 
-fn write_histogram(
-    text: &mut ExpositionWriter,
-    name: &str,
-    series: &SeriesLabels,
-    latencies: &LatencyHistogram,
-    sum: Duration,
-) {
+fn write_histogram(text: &mut ExpositionWriter, name: &str, series: &SeriesLabels, of: &MeasuredInstance) {
+    let (latencies, sum) = (&of.counts.latencies, of.latency_sum);
     let bucket = format!("{name}_bucket");
     let mut counts = latencies.counts().peekable();
     let mut below = 0;

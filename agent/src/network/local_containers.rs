@@ -28,13 +28,8 @@ impl LocalContainers {
         let mut this = Self { is_listed: state.has_listed_containers(), ..Self::default() };
         let mut public = BTreeSet::new();
         for assignment in state.assignments().iter() {
-            public.extend(
-                assignment
-                    .ports
-                    .iter()
-                    .filter(|port| port.public)
-                    .map(|port| (port.protocol, port.host_port)),
-            );
+            let published = assignment.ports.iter().filter(|port| port.public);
+            public.extend(published.map(|port| (port.protocol, port.host_port)));
             match assignment.network {
                 InstanceNetwork::HostPorts => {
                     let running =

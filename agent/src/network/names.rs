@@ -155,7 +155,11 @@ impl NameServer {
             old.stop().await;
         }
         if let (None, Some(address)) = (&listener, address) {
-            let server = DnsListener::bind(address, Arc::clone(&self.directory), &self.sockets)?;
+            let server = DnsListener::bind_at(
+                (address, forward::PORT).into(),
+                Arc::clone(&self.directory),
+                &self.sockets,
+            )?;
             tracing::info!(%address, "name server started");
             let stop = CancellationToken::new();
             let task = tokio::spawn(server.run(stop.clone()).in_current_span());

@@ -136,9 +136,7 @@ async fn run(
 ) -> Result<i32, ExecError> {
     let first = timeout(SAID_WITHIN, orders.message()).await;
     let first = first.ok().and_then(Result::ok).flatten().and_then(|order| order.request);
-    let Some(Input::Start(start)) = first.and_then(|request| request.message) else {
-        return Err(ExecAbandoned);
-    };
+    let Some(Input::Start(start)) = first.and_then(|request| request.message) else { return Err(Abandoned) };
     let instance = instance.parse().map_err(|_| Failed("no instance id".to_owned()))?;
     let Some(container) = worker.containers(instance).await.into_iter().next() else {
         return Err(Failed("the instance has no container on this node".to_owned()));

@@ -95,9 +95,9 @@ mod tests {
             [(id(1), at(InstancePhase::Ready)), (id(4), at(InstancePhase::Ready))].into_iter().collect();
         let (reports, more) = told.next(&now);
         let expected = [
-            report(id(1), at(InstancePhase::Ready)),
-            report(id(2), ReportedStatus::Gone),
-            report(id(4), at(InstancePhase::Ready)),
+            InstanceReport { instance: id(1), news: at(InstancePhase::Ready) },
+            InstanceReport { instance: id(2), news: ReportedStatus::Gone },
+            InstanceReport { instance: id(4), news: at(InstancePhase::Ready) },
         ];
         assert_eq!(reports, expected, "what was told as gone is not told again");
         assert!(!more);

@@ -102,17 +102,14 @@ pub(super) async fn restore(
         let written = new.clone();
         blocking(move || written.complete()).await.map_err(|error| cannot_create(&new.name, &error))
     };
-    match written.await {
-        Ok(()) => {
-            undo.disarm();
-            Ok(())
-        }
-        Err(reason) => {
-            // Remove the volume before reporting the failure, so that the copy can be retried immediately.
-            undo.run().await;
-            Err(reason)
-        }
+    let written = written.await;
+    // Remove the volume before reporting the failure, so that the copy can be retried immediately.
+    if written.is_ok() {
+        undo.disarm()
+    } else {
+        undo.run().await
     }
+    written
 }
 
 /// Creates a volume that is marked as unfinished, and returns it with a guard that removes it.

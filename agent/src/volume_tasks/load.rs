@@ -128,14 +128,13 @@ impl SpooledLoad {
         let Self { mut shell, file, content } = self;
         let (record, id) = (content.with_file_name(LATEST_EXEC), shell.id().to_owned());
         wait_for_previous(node, record.clone()).await?;
-        blocking(move || fs::write(record, id)).await.map_err(|error| cannot_spool(&content, &error))?;
+        let failed = |error| cannot_spool(&content, &error);
+        blocking(move || fs::write(record, id)).await.map_err(failed)?;
         let backups = loop {
             match output.next().await? {
                 VolumeProcessEvent::Data(part) => {
                     let file = Arc::clone(&file);
-                    blocking(move || append(&file, &part))
-                        .await
-                        .map_err(|error| cannot_spool(&content, &error))?;
+                    blocking(move || append(&file, &part)).await.map_err(failed)?;
                 }
                 VolumeProcessEvent::Done(backups) => break backups,
                 VolumeProcessEvent::Opened | VolumeProcessEvent::Copied => {}

@@ -9,7 +9,6 @@
 use std::{
     cmp::Reverse,
     collections::BTreeSet,
-    future::Future,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -433,12 +432,8 @@ impl Executor {
         let _permit = self.shared.looks.acquire().await;
         let at = self.next_sequence();
         let view = with_timeout(LOOK_LIMIT, self.runtime.inspect(self.owner, container)).await?;
-        Ok(ContainerCheck {
-            at,
-            instance,
-            container: container.to_owned(),
-            found: view.map(to_seen_container),
-        })
+        let found = view.map(to_seen_container);
+        Ok(ContainerCheck { at, instance, container: container.to_owned(), found })
     }
 
     /// Lists all containers.
@@ -459,18 +454,8 @@ async fn with_timeout<T>(
 
 fn to_seen_container(view: ContainerView) -> SeenContainer {
     let ContainerView { id, identity, image, status, address, ports, volumes, runs, .. } = view;
-    let ContainerIdentity { instance, attempt, .. } = identity;
-    SeenContainer {
-        id,
-        instance,
-        attempt,
-        is_reused: !runs.is_empty(),
-        image,
-        status,
-        address,
-        ports,
-        volumes,
-    }
+    let (ContainerIdentity { instance, attempt, .. }, is_reused) = (identity, !runs.is_empty());
+    SeenContainer { id, instance, attempt, is_reused, image, status, address, ports, volumes }
 }
 
 fn config(assignment: &Assignment, attempt: u32) -> ContainerConfig {

@@ -53,16 +53,9 @@ impl Table {
     /// The sets and chains that are the same for both families.
     pub(super) fn shared(family: IpFamily, plan: &NodePlan, bridges: &BTreeSet<String>) -> Self {
         let mut table = Self { family, ..Self::default() };
-        table.set(
-            "links",
-            "ifname . ADDRESS",
-            plan.local.keys().copied().chain([plan.probe]).map(Element::Link),
-        );
-        table.set(
-            "hairpins",
-            "ADDRESS . ADDRESS",
-            plan.local.keys().copied().chain([plan.probe]).map(Element::Hairpin),
-        );
+        let attached = || plan.local.keys().copied().chain([plan.probe]);
+        table.set("links", "ifname . ADDRESS", attached().map(Element::Link));
+        table.set("hairpins", "ADDRESS . ADDRESS", attached().map(Element::Hairpin));
         table.set("instances", "ADDRESS", plan.local.keys().copied().map(Element::Address));
         let internal = plan.local.values().filter(|member| member.internal);
         table.set("internal", "ADDRESS", internal.map(|member| Element::Address(member.address)));

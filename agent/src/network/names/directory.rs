@@ -75,13 +75,8 @@ impl NameDirectory {
             return Err(ResponseCode::Refused);
         }
         let mut containers = self.containers.clone();
-        drop(
-            time::timeout(
-                NEW_CONTAINER_WITHIN,
-                containers.wait_for(|known| known.services.contains_key(&client.into())),
-            )
-            .await,
-        );
+        let appears = containers.wait_for(|known| known.services.contains_key(&client.into()));
+        drop(time::timeout(NEW_CONTAINER_WITHIN, appears).await);
         let without_stack = self.flat.load().answer(None, &query.name, query.kind);
         if without_stack != DnsAnswer::NotOurs {
             drop(time::timeout(LISTED_WITHIN, containers.wait_for(|known| known.is_listed)).await);

@@ -6,7 +6,7 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV6},
     time::Duration,
 };
 
@@ -23,7 +23,7 @@ use crate::host::resolver_settings::ResolverSettings;
 
 /// The same limit as in the C library.
 const RESOLVERS_MAX: usize = 3;
-const PORT: u16 = 53;
+pub(super) const PORT: u16 = 53;
 /// The timeout per resolver. Clients usually wait five seconds.
 const RESOLVER_TIMEOUT: Duration = Duration::from_millis(1500);
 const LONGEST: usize = 65_535;
@@ -94,12 +94,7 @@ fn resolver(address: &str) -> Option<SocketAddr> {
 }
 
 async fn over_udp(resolver: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let any: IpAddr = if resolver.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        std::net::Ipv6Addr::UNSPECIFIED.into()
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
+    let socket = UdpSocket::bind(if resolver.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
     socket.connect(resolver).await?;
     socket.send(question).await?;
     let mut buffer = vec![0; LONGEST];

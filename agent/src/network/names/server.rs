@@ -31,7 +31,6 @@ use super::{
     wire::{self, DnsQuery, ParsedPacket},
 };
 
-const PORT: u16 = 53;
 /// The maximum number of forwarded queries in flight. Each holds a socket.
 const WAITING_MAX: usize = 256;
 const STREAMS_MAX: usize = 64;
@@ -59,15 +58,11 @@ struct Responder {
 }
 
 impl DnsListener {
-    pub(super) fn bind(
-        own: Ipv4Addr,
+    pub(super) fn bind_at(
+        address: SocketAddr,
         directory: Arc<NameDirectory>,
-        sockets: &SocketStore,
+        store: &SocketStore,
     ) -> io::Result<Self> {
-        Self::bind_at((own, PORT).into(), directory, sockets)
-    }
-
-    fn bind_at(address: SocketAddr, directory: Arc<NameDirectory>, store: &SocketStore) -> io::Result<Self> {
         let mut claim = AddressClaim::new(address, store)?;
         let tcp = TcpListener::from_std(claim.open(Protocol::Tcp, address)?.into())?;
         let udp = Arc::new(UdpSocket::from_std(claim.open(Protocol::Udp, address)?.into())?);

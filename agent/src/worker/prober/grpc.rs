@@ -13,17 +13,9 @@ struct HealthCheckRequest {
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 struct HealthCheckResponse {
-    #[prost(enumeration = "ServingStatus", tag = "1")]
+    /// The numbers of the enum `ServingStatus`.
+    #[prost(int32, tag = "1")]
     status: i32,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
-#[repr(i32)]
-enum ServingStatus {
-    Unknown = 0,
-    Serving = 1,
-    NotServing = 2,
-    ServiceUnknown = 3,
 }
 
 /// SERVING means healthy. Anything else is an error with the reason.
@@ -37,11 +29,11 @@ pub(super) async fn check(target: SocketAddr, service: &str) -> Result<(), Strin
     let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
     let codec = ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
     match client.unary(request, path, codec).await {
-        Ok(answer) => match answer.into_inner().status() {
-            ServingStatus::Serving => Ok(()),
-            ServingStatus::NotServing => Err("NOT_SERVING".to_owned()),
-            ServingStatus::ServiceUnknown => Err("SERVICE_UNKNOWN".to_owned()),
-            ServingStatus::Unknown => Err("UNKNOWN".to_owned()),
+        Ok(answer) => match answer.into_inner().status {
+            1 => Ok(()),
+            2 => Err("NOT_SERVING".to_owned()),
+            3 => Err("SERVICE_UNKNOWN".to_owned()),
+            _ => Err("UNKNOWN".to_owned()),
         },
         Err(status) => Err(format!("{:?}: {}", status.code(), status.message())),
     }
