@@ -2101,6 +2101,10 @@ pub struct RebootNodesRequest {
     /// Return the plan without queuing anything.
     #[prost(bool, tag = "7")]
     pub validate_only: bool,
+    /// First move the data of services that would be interrupted to other nodes. The data of highly available services
+    /// also moves without it, unless allow_interruption is set.
+    #[prost(bool, tag = "8")]
+    pub move_data: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2130,7 +2134,8 @@ pub struct PlannedReboot {
     /// Why the node would be skipped. Empty if it would not.
     #[prost(string, tag = "5")]
     pub skip_reason: ::prost::alloc::string::String,
-    /// One sentence for each instance that would stop before it starts on another node. This does not skip the node.
+    /// One sentence for each instance that would stop before it starts on another node, and for each stack whose data
+    /// would move. This does not skip the node.
     #[prost(string, repeated, tag = "6")]
     pub restarts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2180,7 +2185,7 @@ pub struct LeaveTrafficResponse {}
 pub enum RebootStep {
     /// No reboot has been requested.
     Unspecified = 0,
-    /// The node waits for its turn.
+    /// The node waits for its turn, or for its data to move.
     Queued = 1,
     /// The node fails /ready, and finishes its requests.
     Leaving = 2,
@@ -7692,6 +7697,12 @@ pub struct ServiceSpec {
     /// you raise it, also clear update.order, which responses fill in for a service with the standard availability.
     #[prost(enumeration = "ServiceAvailability", tag = "73")]
     pub availability: i32,
+    /// If set, the cluster follows the tag that the image was pinned from. Requires a stack. Changing it does not restart
+    /// instances.
+    #[prost(message, optional, boxed, tag = "90")]
+    pub image_updates: ::core::option::Option<
+        ::prost::alloc::boxed::Box<ImageUpdatePolicy>,
+    >,
     /// The service mode. Default: replicated with one replica.
     #[prost(oneof = "service_spec::Mode", tags = "3, 4, 14, 15")]
     pub mode: ::core::option::Option<service_spec::Mode>,
@@ -7729,6 +7740,24 @@ pub mod service_spec {
         #[prost(uint32, tag = "13")]
         MinAvailable(u32),
     }
+}
+/// What the cluster does when an image's tag refers to a new digest.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ImageUpdatePolicy {
+    /// Deploy it. Otherwise it is only reported.
+    #[prost(bool, tag = "1")]
+    pub automatic: bool,
+    /// A cron expression. An automatic update starts only within an hour of one of its times. Default: at any time.
+    #[prost(string, tag = "2")]
+    pub schedule: ::prost::alloc::string::String,
+    /// IANA time zone of the schedule. Default: UTC.
+    #[prost(string, tag = "3")]
+    pub time_zone: ::prost::alloc::string::String,
+    /// How long after the cluster first saw a digest it may be deployed automatically. Default: three days.
+    #[prost(message, optional, tag = "4")]
+    pub min_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// Bounds for the reservations that Skein sets. Zero means no bound.
 #[derive(Debug)]
@@ -11177,6 +11206,126 @@ pub struct DeleteImageRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteImageResponse {}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListImageUpdatesRequest {
+    /// Default: all stacks.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListImageUpdatesResponse {
+    /// Sorted by stack and image.
+    #[prost(message, repeated, tag = "1")]
+    pub images: ::prost::alloc::vec::Vec<FollowedImage>,
+    /// One message for each service that requests updates of a registry's image, but is not pinned to a digest of its tag.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A tag that services of one stack follow.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct FollowedImage {
+    /// Name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// NAME:TAG.
+    #[prost(string, tag = "2")]
+    pub image: ::prost::alloc::string::String,
+    /// Names of the services, which are updated together.
+    #[prost(string, repeated, tag = "3")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether all of them request automatic updates.
+    #[prost(bool, tag = "4")]
+    pub automatic: bool,
+    /// When the registry was last queried. Unset before the first lookup.
+    #[prost(message, optional, tag = "5")]
+    pub checked_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why that lookup failed.
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+    /// Latest first. Empty if the tag has not moved. An applied digest is listed until the next one replaces it.
+    #[prost(message, repeated, tag = "7")]
+    pub updates: ::prost::alloc::vec::Vec<ImageUpdate>,
+}
+/// A digest to which a followed tag has moved.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageUpdate {
+    /// NAME:TAG@DIGEST.
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+    /// What has become of it.
+    #[prost(enumeration = "ImageUpdateState", tag = "2")]
+    pub state: i32,
+    /// Why it waits, was rejected or is paused, with the next commands.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// The last lines that the failing container or check wrote.
+    #[prost(string, repeated, tag = "4")]
+    pub log: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// When the cluster first saw the digest.
+    #[prost(message, optional, tag = "5")]
+    pub first_seen_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// When its state last changed.
+    #[prost(message, optional, tag = "6")]
+    pub changed_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// ID of the operation of its last attempt. Empty before the first one.
+    #[prost(string, tag = "7")]
+    pub operation_id: ::prost::alloc::string::String,
+}
+/// The state of an image update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ImageUpdateState {
+    /// Not used.
+    Unspecified = 0,
+    /// It has not been attempted.
+    Waiting = 1,
+    /// It waits, because an attempt could not start, or failed for a reason other than the image.
+    Postponed = 2,
+    /// It is being rehearsed or deployed.
+    Updating = 3,
+    /// The services run it.
+    Applied = 4,
+    /// It has failed, or a user has rolled it back. It is never retried automatically.
+    Rejected = 5,
+    /// It has failed in production, and was not rolled back, because it may have migrated data. It needs a user.
+    Paused = 6,
+}
+impl ImageUpdateState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "IMAGE_UPDATE_STATE_UNSPECIFIED",
+            Self::Waiting => "IMAGE_UPDATE_STATE_WAITING",
+            Self::Postponed => "IMAGE_UPDATE_STATE_POSTPONED",
+            Self::Updating => "IMAGE_UPDATE_STATE_UPDATING",
+            Self::Applied => "IMAGE_UPDATE_STATE_APPLIED",
+            Self::Rejected => "IMAGE_UPDATE_STATE_REJECTED",
+            Self::Paused => "IMAGE_UPDATE_STATE_PAUSED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "IMAGE_UPDATE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "IMAGE_UPDATE_STATE_WAITING" => Some(Self::Waiting),
+            "IMAGE_UPDATE_STATE_POSTPONED" => Some(Self::Postponed),
+            "IMAGE_UPDATE_STATE_UPDATING" => Some(Self::Updating),
+            "IMAGE_UPDATE_STATE_APPLIED" => Some(Self::Applied),
+            "IMAGE_UPDATE_STATE_REJECTED" => Some(Self::Rejected),
+            "IMAGE_UPDATE_STATE_PAUSED" => Some(Self::Paused),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 pub mod image_service_client {
     #![allow(
@@ -11310,6 +11459,17 @@ pub mod image_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ImageService/DeleteImage", request.into_request()).await
         }
+        /// Lists the tags that services follow, with their new digests. It does not query a registry; see
+        /// OperationService.UpdateImages.
+        pub async fn list_image_updates(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListImageUpdatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListImageUpdatesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ImageService/ListImageUpdates", request.into_request()).await
+        }
     }
 }
 /// Generated server implementations.
@@ -11365,6 +11525,15 @@ pub mod image_service_server {
             request: tonic::Request<super::DeleteImageRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DeleteImageResponse>,
+            tonic::Status,
+        >;
+        /// Lists the tags that services follow, with their new digests. It does not query a registry; see
+        /// OperationService.UpdateImages.
+        async fn list_image_updates(
+            &self,
+            request: tonic::Request<super::ListImageUpdatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListImageUpdatesResponse>,
             tonic::Status,
         >;
     }
@@ -11465,6 +11634,9 @@ pub mod image_service_server {
                 }
                 "/skein.v1.ImageService/DeleteImage" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_image(it, req)))
+                }
+                "/skein.v1.ImageService/ListImageUpdates" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_image_updates(it, req)))
                 }
                 _ => {
                     Box::pin(async move {
@@ -23362,7 +23534,7 @@ pub struct Operation {
     /// Unique in the cluster. Empty in a preview.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// back-up-stack, restore-stack, restore-node, move-data, drain-node or retire-node.
+    /// back-up-stack, restore-stack, restore-node, move-data, move-for-reboot, drain-node or retire-node.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Name of the node, or of the stack or service that moves.
@@ -23392,6 +23564,9 @@ pub struct Operation {
     /// Each service that the copy omits, with the reason.
     #[prost(string, repeated, tag = "41")]
     pub not_tested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For the kind update-image: the new image, as NAME:TAG@DIGEST. The target is its stack.
+    #[prost(string, tag = "90")]
+    pub image: ::prost::alloc::string::String,
 }
 /// One step of an operation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -23710,6 +23885,43 @@ pub struct CloneStackResponse {
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
+pub struct UpdateImagesRequest {
+    /// Name of the stack. Required.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// One of its followed tags. Default: all are looked up, and the first one with a new digest is updated.
+    #[prost(string, tag = "2")]
+    pub image: ::prost::alloc::string::String,
+    /// Only look up the tags. An automatic update that is then due starts within seconds.
+    #[prost(bool, tag = "3")]
+    pub look_up_only: bool,
+    /// Also consider a digest that was rejected.
+    #[prost(bool, tag = "4")]
+    pub retry_rejected: bool,
+    /// Deploy without a rehearsal, even if the stack has data. It is still backed up.
+    #[prost(bool, tag = "5")]
+    pub skip_rehearsal: bool,
+    /// Idempotency key. A retry returns the same operation for as long as that is listed.
+    #[prost(string, tag = "6")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Return a preview for the digests that are already known, and change nothing.
+    #[prost(bool, tag = "7")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct UpdateImagesResponse {
+    /// The operation, or its preview. Unset with look_up_only, or if there is nothing to update.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+    /// One message for each lookup that has failed.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetOperationRequest {
     /// ID, or unique ID prefix, of the operation. Required.
     #[prost(string, tag = "1")]
@@ -23785,6 +23997,10 @@ pub enum OperationStepKind {
     CheckCopy = 41,
     /// It records the result, and removes a copy that is no longer wanted. It also runs after a failure or cancellation.
     FinishCopy = 42,
+    /// It waits for the operation that rehearses an image update.
+    Rehearse = 90,
+    /// It deploys an image update, and waits for the outcome of that deployment.
+    Release = 91,
 }
 impl OperationStepKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -23808,6 +24024,8 @@ impl OperationStepKind {
             Self::DeployCopy => "OPERATION_STEP_KIND_DEPLOY_COPY",
             Self::CheckCopy => "OPERATION_STEP_KIND_CHECK_COPY",
             Self::FinishCopy => "OPERATION_STEP_KIND_FINISH_COPY",
+            Self::Rehearse => "OPERATION_STEP_KIND_REHEARSE",
+            Self::Release => "OPERATION_STEP_KIND_RELEASE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -23828,6 +24046,8 @@ impl OperationStepKind {
             "OPERATION_STEP_KIND_DEPLOY_COPY" => Some(Self::DeployCopy),
             "OPERATION_STEP_KIND_CHECK_COPY" => Some(Self::CheckCopy),
             "OPERATION_STEP_KIND_FINISH_COPY" => Some(Self::FinishCopy),
+            "OPERATION_STEP_KIND_REHEARSE" => Some(Self::Rehearse),
+            "OPERATION_STEP_KIND_RELEASE" => Some(Self::Release),
             _ => None,
         }
     }
@@ -24062,6 +24282,18 @@ pub mod operation_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.OperationService/CloneStack", request.into_request()).await
         }
+        /// Looks up the tags that a stack follows, and starts the update of one of them, whatever its mode, minimum age and
+        /// schedule are. A stack with data is first rehearsed in a separate operation, and backed up. Fails with
+        /// FAILED_PRECONDITION if another update is running, the stack is stopped or unsettled, or it cannot be rehearsed.
+        pub async fn update_images(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateImagesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateImagesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/UpdateImages", request.into_request()).await
+        }
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
         pub async fn get_operation(
             &mut self,
@@ -24188,6 +24420,16 @@ pub mod operation_service_server {
             request: tonic::Request<super::CloneStackRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CloneStackResponse>,
+            tonic::Status,
+        >;
+        /// Looks up the tags that a stack follows, and starts the update of one of them, whatever its mode, minimum age and
+        /// schedule are. A stack with data is first rehearsed in a separate operation, and backed up. Fails with
+        /// FAILED_PRECONDITION if another update is running, the stack is stopped or unsettled, or it cannot be rehearsed.
+        async fn update_images(
+            &self,
+            request: tonic::Request<super::UpdateImagesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateImagesResponse>,
             tonic::Status,
         >;
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
@@ -24324,6 +24566,9 @@ pub mod operation_service_server {
                 }
                 "/skein.v1.OperationService/CloneStack" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::clone_stack(it, req)))
+                }
+                "/skein.v1.OperationService/UpdateImages" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_images(it, req)))
                 }
                 "/skein.v1.OperationService/GetOperation" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_operation(it, req)))

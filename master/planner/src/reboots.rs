@@ -82,7 +82,9 @@ impl RebootPlanner<'_> {
 
     fn progress(&self) -> Option<CommandKind> {
         // A blocked node keeps its turn, because its timeout is running.
-        let turn = |node: &&Node| node.reboot().map(|one| (one.message.is_empty(), self.order_of(node, one.options)));
+        let turn = |node: &&Node| {
+            node.reboot().map(|one| (one.message.is_empty(), self.order_of(node, one.options)))
+        };
         let queued = self.state.nodes().map(AsRef::as_ref).filter(|node| node.reboot().is_some());
         let node = self.state.rebooting_node().or_else(|| queued.min_by_key(turn))?;
         let reboot = node.reboot()?;
@@ -90,7 +92,8 @@ impl RebootPlanner<'_> {
         let stalled = matches!(step, RebootStep::Rebooting | RebootStep::Recovering)
             && node.expected_back_by().is_some_and(|by| by <= self.now);
         if (step, &message, stalled) != (reboot.step, &reboot.message, reboot.stalled) {
-            let progress = RebootProgress { node: node.id, drawn_from: node.modified_revision, step, message, stalled };
+            let progress =
+                RebootProgress { node: node.id, drawn_from: node.modified_revision, step, message, stalled };
             return Some(CommandKind::Maintenance(MaintenanceCommand::Advance(progress)));
         }
         let verdict = (message == MOVE_IS_DUE).then(|| self.verdict(node, reboot.options))?;
@@ -112,13 +115,17 @@ impl RebootPlanner<'_> {
             RebootStep::Queued if reboot.boot != machine.boot => {
                 (RebootStep::Skipped, "its agent changed its version after the request".to_owned())
             }
-            RebootStep::Queued => self.follow_moves(node).unwrap_or_else(|| self.pass_gate(node, reboot, RebootStep::Leaving)),
+            RebootStep::Queued => {
+                self.follow_moves(node).unwrap_or_else(|| self.pass_gate(node, reboot, RebootStep::Leaving))
+            }
             // A drain stops global services, which may be the targets of a load balancer.
             RebootStep::Leaving if self.state.has_left_traffic(node.id, self.now) => {
                 self.pass_gate(node, reboot, RebootStep::Draining)
             }
             RebootStep::Leaving => match self.state.entry_point_problem(node) {
-                Some(problem) => self.wait(node, reboot, format!("the entry point still leads to it: {problem}")),
+                Some(problem) => {
+                    self.wait(node, reboot, format!("the entry point still leads to it: {problem}"))
+                }
                 None => (RebootStep::Leaving, String::new()),
             },
             RebootStep::Draining => match self.unfinished_drain(node) {

@@ -36,7 +36,8 @@ impl RebootPlanner<'_> {
     /// Each move leaves a stale copy that only a user deletes, so a schedule would fill the disks.
     fn may_move(&self, spec: &ServiceSpec, options: RebootOptions) -> bool {
         let is_default = !options.allow_interruption && !options.scheduled;
-        options.move_data || is_default && spec.is_highly_available() && self.state.level() >= FeatureLevel::EIGHTH
+        options.move_data
+            || is_default && spec.is_highly_available() && self.state.level() >= FeatureLevel::EIGHTH
     }
 
     pub(super) fn has_movable_data(&self, node: &Node, options: RebootOptions) -> bool {
@@ -49,7 +50,8 @@ impl RebootPlanner<'_> {
 
     /// The impact that remains once the data of the services that would be interrupted has moved, as far as it may.
     pub(super) fn impact(&self, node: &Node, options: RebootOptions) -> RebootImpact {
-        let (before, mut run) = (RebootImpact::of(self.state, node, self.now), DryRun::new(self.state, self.now));
+        let (before, mut run) =
+            (RebootImpact::of(self.state, node, self.now), DryRun::new(self.state, self.now));
         if node.reboot().is_some_and(|one| one.step != RebootStep::Queued) || self.moves_of(node).is_some() {
             return before;
         }
@@ -62,7 +64,9 @@ impl RebootPlanner<'_> {
                 continue;
             }
             match try_move(&mut run, node.id, target, options.move_data) {
-                Ok(step) => moves.push(OperationStep { after: Vec::from_iter(moves.len().checked_sub(1)), ..step }),
+                Ok(step) => {
+                    moves.push(OperationStep { after: Vec::from_iter(moves.len().checked_sub(1)), ..step })
+                }
                 Err(reason) => obstacles.push(format!("a drain could not move its data either: {reason}")),
             }
         }
@@ -70,7 +74,9 @@ impl RebootPlanner<'_> {
             return RebootImpact { obstacles, ..before };
         }
         let mut after = RebootImpact::of(&run.state, node, self.now);
-        after.restarts.extend(moves.iter().map(|step| format!("{} moves to another node with its data", step.target)));
+        after
+            .restarts
+            .extend(moves.iter().map(|step| format!("{} moves to another node with its data", step.target)));
         // In the trial, every instance has become ready.
         RebootImpact { moves, obstacles, unready: before.unready, ..after }
     }
@@ -101,7 +107,10 @@ impl RebootPlanner<'_> {
         }
         let step = operation.steps.iter().find(|step| step.is_unsuccessful())?;
         let place = planner.whereabouts(step).unwrap_or_default();
-        Some((RebootStep::Skipped, format!("the move of {} did not succeed: {}{place}", step.target, step.message)))
+        Some((
+            RebootStep::Skipped,
+            format!("the move of {} did not succeed: {}{place}", step.target, step.message),
+        ))
     }
 }
 
@@ -110,7 +119,8 @@ fn try_move(run: &mut DryRun, from: NodeId, target: &str, moves_all: bool) -> Re
     let step = DataMove { from, to: None, avoid: Vec::new(), accepts_change: false, may_stop: true };
     let planner = volume_planner(run);
     let (step, to) = planner.plan_departure(target, step, moves_all, &mut Vec::new())?;
-    let (moved, users) = survey(&planner.state, MoveRequest { target, from: Some(from), to, accepts_change: false })?;
+    let (moved, users) =
+        survey(&planner.state, MoveRequest { target, from: Some(from), to, accepts_change: false })?;
     let mut trial = run.clone();
     trial.state = users.iter().fold(trial.state, |state, user| state.without(user.id));
     trial.command(CommandKind::Data(DataCommand::Move(moved))).map_err(|rejection| rejection.to_string())?;
@@ -121,5 +131,12 @@ fn try_move(run: &mut DryRun, from: NodeId, target: &str, moves_all: bool) -> Re
 
 fn volume_planner(run: &DryRun) -> VolumePlanner {
     let (state, tasks) = (Arc::new(run.state.clone()), run.state.volume_tasks().clone());
-    VolumePlanner { state, tasks, agents: BTreeSet::new(), calls: BTreeSet::new(), starts: Arc::default(), now: run.now() }
+    VolumePlanner {
+        state,
+        tasks,
+        agents: BTreeSet::new(),
+        calls: BTreeSet::new(),
+        starts: Arc::default(),
+        now: run.now(),
+    }
 }

@@ -21,7 +21,8 @@ use super::*;
 use crate::testing::{Cluster, GIB, Planning as _, global, replicated, reserving};
 
 const TICK: Duration = Duration::from_secs(10);
-const CAREFUL: RebootOptions = RebootOptions { allow_interruption: false, force: false, scheduled: false, move_data: false };
+const CAREFUL: RebootOptions =
+    RebootOptions { allow_interruption: false, force: false, scheduled: false, move_data: false };
 const INTERRUPTING: RebootOptions = RebootOptions { allow_interruption: true, ..CAREFUL };
 
 /// Three machines with a master each. The first one leads.

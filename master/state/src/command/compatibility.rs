@@ -48,7 +48,9 @@ pub fn required_level(command: &Command) -> FeatureLevel {
             effects.iter().map(level_of_effect).chain(work).fold(FeatureLevel::FLOOR, Ord::max)
         }
         CommandKind::ConfigureCluster { expected: _, config } => level_of_backups(&config.volume_backups),
-        CommandKind::Maintenance(MaintenanceCommand::Queue { options, .. }) if options.move_data => FeatureLevel::EIGHTH,
+        CommandKind::Maintenance(MaintenanceCommand::Queue { options, .. }) if options.move_data => {
+            FeatureLevel::EIGHTH
+        }
         CommandKind::Plan(plan) => level_of_plan(plan),
         CommandKind::AbandonNode { id: _, expected: _ }
         | CommandKind::ControlRollout { control: RolloutControl::Revert { .. }, .. }

@@ -68,7 +68,8 @@ pub struct RebootArgs {
 }
 
 pub(super) async fn run(app: &App, args: RebootArgs) -> Result<()> {
-    let RebootArgs { nodes, all, required, cancel, dry_run, move_data, allow_interruption, force, detach } = args;
+    let RebootArgs { nodes, all, required, cancel, dry_run, move_data, allow_interruption, force, detach } =
+        args;
     if cancel {
         return match app.api.cancel_reboots(nodes).await?.as_slice() {
             [] => app.report("no reboot is queued or in progress\n"),

@@ -28,14 +28,17 @@ impl Site {
     fn run_moves(&mut self, response: Option<&StepResult>) {
         loop {
             self.cluster.settle();
-            let (state, tasks) = (Arc::new(self.cluster.state.clone()), self.cluster.state.volume_tasks().clone());
+            let (state, tasks) =
+                (Arc::new(self.cluster.state.clone()), self.cluster.state.volume_tasks().clone());
             let (agents, calls) = (BTreeSet::from(self.nodes), tasks.all().map(|task| task.id).collect());
-            let planner = VolumePlanner { state, tasks, agents, calls, starts: Arc::default(), now: self.cluster.now };
+            let planner =
+                VolumePlanner { state, tasks, agents, calls, starts: Arc::default(), now: self.cluster.now };
             let reported = || {
                 let task = planner.tasks.active().find(|task| task.step.needs_agent())?;
                 planner.report(task.id, task.version, response?.clone())
             };
-            let Some(next) = planner.next(VolumeTaskId::from_random(self.cluster.bits())).or_else(reported) else {
+            let Some(next) = planner.next(VolumeTaskId::from_random(self.cluster.bits())).or_else(reported)
+            else {
                 return;
             };
             self.cluster.accept(CommandKind::VolumeTask(next.update));
@@ -48,9 +51,11 @@ impl Site {
         for _ in 0..360 {
             self.tick();
             self.run_moves(Some(response));
-            let Some(node) = self.nodes.into_iter().find(|id| self.node(*id).reboot().is_some_and(|one| {
-                one.step == RebootStep::Rebooting && one.boot == self.node(*id).maintenance.machine.boot
-            })) else {
+            let Some(node) = self.nodes.into_iter().find(|id| {
+                self.node(*id).reboot().is_some_and(|one| {
+                    one.step == RebootStep::Rebooting && one.boot == self.node(*id).maintenance.machine.boot
+                })
+            }) else {
                 continue;
             };
             rebooted.push(node);
@@ -86,7 +91,10 @@ fn data_moves_once_and_its_node_reboots_last_whichever_node_leads() {
         site.masters.iter_mut().enumerate().for_each(|(index, one)| one.is_leader = index == leader);
         let (nodes, first) = (site.nodes, site.node_of("db"));
         let plan = site.planner().assess(site.node(first), MOVING);
-        assert_eq!((plan.interruptions, plan.restarts.concat()), (vec![], "db moves to another node with its data".to_owned()));
+        assert_eq!(
+            (plan.interruptions, plan.restarts.concat()),
+            (vec![], "db moves to another node with its data".to_owned())
+        );
         site.queue(&nodes, MOVING);
         let rebooted = site.finish_moving(&DONE);
         assert_eq!((rebooted.len(), rebooted.last()), (3, Some(&first)), "{:?}", site.reboot(first));
@@ -108,7 +116,10 @@ fn data_avoids_a_node_whose_reboot_is_still_queued() {
     let [n1, n2, n3] = site.nodes;
     for (node, names) in [(n1, &["a", "b"][..]), (n2, &["c"]), (n3, &["d"])] {
         for other in site.nodes {
-            site.cluster.set_availability(other, if other == node { Availability::Active } else { Availability::Paused });
+            site.cluster.set_availability(
+                other,
+                if other == node { Availability::Active } else { Availability::Paused },
+            );
         }
         names.iter().for_each(|name| _ = site.cluster.create(named(name)));
         site.cluster.settle();

@@ -111,7 +111,12 @@ impl VolumePlanner {
                 continue;
             }
             let (step, to) = self.plan_departure(target, step, moves_all, &mut planned)?;
-            steps.push(waiting(target.to_owned(), StepWork::Move(step), Vec::from_iter(steps.len().checked_sub(1)), to));
+            steps.push(waiting(
+                target.to_owned(),
+                StepWork::Move(step),
+                Vec::from_iter(steps.len().checked_sub(1)),
+                to,
+            ));
         }
         self.check_replacements(drain, avoid)?;
         steps.push(waiting(name.clone(), StepWork::Drain(drain), (0..steps.len()).collect(), from));

@@ -9,7 +9,7 @@ use skein_agent_core::{
 use skein_common::node::maintenance::{MachineOrders, MachineStatus, RebootOptions};
 use skein_master_leader::epoch::LeaderEpoch;
 use skein_master_planner::reboots::MasterHealth;
-use skein_master_state::{CommandKind, maintenance::MaintenanceCommand};
+use skein_master_state::{CommandKind, FeatureLevel, maintenance::MaintenanceCommand};
 
 use crate::{
     cluster::{ProposalOrigin, SimCluster, SimEvent},
@@ -59,8 +59,13 @@ impl SimSystem {
 }
 
 impl SimCluster {
-    pub(in crate::cluster) fn request_reboots(&mut self, allow_interruption: bool, move_data: bool) -> Option<String> {
-        let leader = self.raft.leader?;
+    pub(in crate::cluster) fn request_reboots(
+        &mut self,
+        allow_interruption: bool,
+        move_data: bool,
+    ) -> Option<String> {
+        let leader =
+            self.raft.leader.filter(|_| !move_data || self.raft.state.level() >= FeatureLevel::EIGHTH)?;
         let force = allow_interruption && self.masters.len() == 1;
         for node in &mut self.nodes {
             node.system.is_forced = force || node.system.is_forced && node.system.owes_reboot;
@@ -70,7 +75,10 @@ impl SimCluster {
         let options = RebootOptions { allow_interruption, force, move_data, scheduled: false };
         self.propose_maintenance(leader, self.raft.epoch, MaintenanceCommand::Queue { nodes, options });
         let data = if move_data { ", moving their data" } else { "" };
-        Some(format!("reboot all nodes{data}{}", if allow_interruption { ", allowing interruptions" } else { "" }))
+        Some(format!(
+            "reboot all nodes{data}{}",
+            if allow_interruption { ", allowing interruptions" } else { "" }
+        ))
     }
 
     pub(in crate::cluster) fn master_health(&self, master: usize) -> Vec<MasterHealth> {
