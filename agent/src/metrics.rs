@@ -9,12 +9,19 @@ mod balancer;
 mod container;
 mod host;
 mod page;
-mod process;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
 
+use rustix::process::{Resource, getrlimit};
 use skein_agent_balancer::LoadMeter;
-use skein_common::{Timestamp, metric::MetricLabels, monitoring::SamplingSettings};
+use skein_common::{
+    Timestamp,
+    metric::{
+        MetricLabels,
+        process::{PAGE_BYTES, parse},
+    },
+    monitoring::SamplingSettings,
+};
 use skein_os::{
     clock::now,
     scrape::{self, ScrapePages},
@@ -92,8 +99,18 @@ fn render(sources: &AgentMetricSources, kernel: &MetricLabels, started_at: Times
     }
     let descriptors = sources.meter.as_ref().map(|meter| meter.read_descriptors());
     balancer::write_descriptors(&mut page, descriptors.unwrap_or_default());
-    process::write(&mut page, started_at);
+    write_process(&mut page, started_at);
     page.0.finish()
+}
+
+/// The metrics that every Prometheus client reports. Reading these `/proc` files does not block the scrape.
+fn write_process(page: &mut ScrapePage, started_at: Timestamp) {
+    let usage = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(parse);
+    page.single("process_cpu_seconds_total", usage.map(|usage| usage.cpu_seconds));
+    page.single("process_resident_memory_bytes", usage.map(|usage| usage.resident_pages * PAGE_BYTES));
+    page.single("process_start_time_seconds", Some(started_at.since(Timestamp::default()).as_secs_f64()));
+    page.single("process_open_fds", fs::read_dir("/proc/self/fd").ok().map(Iterator::count));
+    page.single("process_max_fds", getrlimit(Resource::Nofile).current);
 }
 
 #[cfg(test)]

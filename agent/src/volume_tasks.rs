@@ -23,10 +23,8 @@ mod queue;
 mod relay;
 mod replicated_volumes;
 mod restore;
-mod room;
 mod sizes;
 mod staging;
-mod start_needs;
 mod survey;
 mod upload;
 mod volumes;
@@ -332,7 +330,7 @@ async fn perform(
         Task::RemoveVolume(v1::RemoveNodeVolume { name, adopted }) => {
             volumes::remove(node, &name, adopted).await.map(|()| Vec::new())?
         }
-        Task::CheckSpace(task) => node.run(repository, room::operation(node, task).await?).await?,
+        Task::CheckSpace(task) => node.run(repository, restore::space_check(node, task).await?).await?,
         Task::Survey(task) => return Ok(survey::survey(node, task).await?),
         Task::ListBackups(v1::ListVolumeBackups { service, slot }) => {
             let service = Some(service).filter(|name| !name.is_empty());

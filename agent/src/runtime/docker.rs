@@ -31,7 +31,6 @@ mod profile;
 mod reuse;
 mod sidecars;
 mod sockets;
-mod starting_execs;
 mod uninstall;
 mod usage;
 mod view;

@@ -322,6 +322,31 @@ fn is_empty(directory: &Path) -> io::Result<bool> {
     Ok(!exists(directory)? || (directory.is_dir() && fs::read_dir(directory)?.next().is_none()))
 }
 
+/// Checks that a restore fits, before the masters stop anything for it. The restore repeats the check before it writes.
+pub(super) async fn space_check(
+    node: &VolumeTaskContext,
+    v1::CheckRestoreSpace { restore, reserved_bytes }: v1::CheckRestoreSpace,
+) -> Result<RepositoryOperation, String> {
+    let v1::RestoreVolumes { backup_id, mut volumes, targets, path, .. } = restore.unwrap_or_default();
+    if volumes.is_empty() {
+        // A dump is stored temporarily in one of the volumes.
+        volumes.push(String::new());
+    }
+    let (known, engine) = (list_all(node).await?, node.runtime.profile().await);
+    let new = engine.map_err(|error| error.to_string())?.data_directory.join("volumes");
+    let directory = |(name, target): (String, &String)| {
+        let existing = known.iter().find(|volume| volume.name == *target);
+        VolumeDirectory { name, folder: existing.map_or(&new, |volume| &volume.folder).clone() }
+    };
+    let volumes = volumes.into_iter().zip(&targets).map(directory).collect();
+    Ok(RepositoryOperation::CheckSpace {
+        backup: backup_id,
+        volumes,
+        path: relative_path(&path)?,
+        reserved_bytes,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,19 +10,23 @@ use std::{
 
 use futures_util::future::OptionFuture;
 use skein_agent_core::storage::foreign_writers::ForeignContainer;
+use skein_common::service::Protocol;
 use skein_project_files::{file_identity, has_written_files};
 use skein_proto::v1;
 use skein_storage_protocol::Support;
 use tokio::task;
 
 use super::{VolumeTaskContext, volumes::list_engine_volumes};
-use crate::{mirrors, runtime::VolumeView};
+use crate::{
+    mirrors,
+    runtime::{ContainerRuntime, VolumeView},
+};
 
 pub(super) async fn survey(
     node: &VolumeTaskContext,
     v1::SurveyNodeStorage { queries, checks_replication, start_needs }: v1::SurveyNodeStorage,
 ) -> Result<v1::VolumeTaskResult, String> {
-    let check = start_needs.map(|needs| super::start_needs::check(&*node.runtime, needs));
+    let check = start_needs.map(|needs| check_start_needs(&*node.runtime, needs));
     let unmet_start_needs = OptionFuture::from(check).await.transpose()?;
     if unmet_start_needs.is_some() && queries.is_empty() && !checks_replication {
         return Ok(v1::VolumeTaskResult { unmet_start_needs, ..Default::default() });
@@ -119,4 +123,29 @@ fn has_content(path: &Path) -> io::Result<bool> {
 /// Without symbolic links.
 fn resolved(path: &Path) -> String {
     path.canonicalize().unwrap_or_else(|_| path.to_owned()).to_string_lossy().into_owned()
+}
+
+/// Reports which of the paths, ports and images this node cannot provide. A path that cannot be read counts as present.
+async fn check_start_needs(
+    runtime: &dyn ContainerRuntime,
+    needs: v1::StartNeeds,
+) -> Result<v1::UnmetStartNeeds, String> {
+    let v1::StartNeeds { mut paths, mut tcp_ports, mut udp_ports, images } = needs;
+    for (protocol, ports) in [(Protocol::Tcp, &mut tcp_ports), (Protocol::Udp, &mut udp_ports)] {
+        ports.retain(|port| u16::try_from(*port).is_ok_and(|port| runtime.is_port_taken(protocol, port)));
+    }
+    let paths = task::spawn_blocking(move || {
+        paths.retain(|path| !Path::new(path).try_exists().unwrap_or(true));
+        paths
+    });
+    let paths = paths.await.map_err(|panicked| panicked.to_string())?;
+    let mut missing = v1::StartNeeds { paths, tcp_ports, udp_ports, images: Vec::new() };
+    let mut unmet = v1::UnmetStartNeeds::default();
+    for image in images {
+        match runtime.image_platform(&image).await.map_err(|error| error.to_string())? {
+            Some(platform) => drop(unmet.image_platforms.insert(image, platform)),
+            None => missing.images.push(image),
+        }
+    }
+    Ok(v1::UnmetStartNeeds { missing: Some(missing), ..unmet })
 }

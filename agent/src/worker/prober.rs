@@ -6,11 +6,11 @@
 //! See `probe` in `agent/core` for when checks run and how their results are evaluated.
 
 mod grpc;
-mod http;
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use skein_agent_balancer::http_probe::{self, ProbeResponse};
 use skein_agent_core::{
     EarlyCheck, EarlyFinding, EarlyResult, ProbeOutcome, ProbeResult, ProbeRun, RuntimeError, listening,
 };
@@ -184,7 +184,7 @@ async fn run_network_probe(test: &ProbeTest, target: SocketAddr) -> ProbeOutcome
         Err(error) => return ProbeOutcome::Failed(format!("{target}: {error}")),
     };
     let said = match test {
-        ProbeTest::Http { path, headers, .. } => http::get(stream, target, path, headers).await,
+        ProbeTest::Http { path, headers, .. } => http_get(stream, target, path, headers).await,
         ProbeTest::Tcp { .. } => Ok(()),
         ProbeTest::Grpc { service, .. } => {
             // This connection only checks that the port is open, because its error is clearer than a failed gRPC
@@ -203,6 +203,23 @@ fn truncate_cause(cause: &str) -> String {
         cause.chars().map(|c| if c.is_control() { ' ' } else { c }).take(LONGEST_CAUSE).collect();
     line.truncate(line.floor_char_boundary(LONGEST_CAUSE));
     line.trim().to_owned()
+}
+
+/// A status from 200 to 399 means healthy. Anything else is an error with the reason.
+async fn http_get(
+    stream: TcpStream,
+    target: SocketAddr,
+    path: &str,
+    given: &BTreeMap<String, String>,
+) -> Result<(), String> {
+    let host = target.to_string();
+    let mut headers = vec![("host", host.as_str()), ("user-agent", "skein-probe")];
+    headers.extend(given.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    match http_probe::get(stream, path, &headers).await.map_err(|error| format!("{target} {error}"))? {
+        ProbeResponse { status: 200..=399, .. } => Ok(()),
+        ProbeResponse { status, first_line } if first_line.is_empty() => Err(format!("HTTP status {status}")),
+        ProbeResponse { status, first_line } => Err(format!("HTTP status {status}: {first_line}")),
+    }
 }
 
 #[cfg(test)]

@@ -19,8 +19,7 @@ use super::{
     super::RuntimeError,
     call_error::CallError,
     connection::EngineConnection,
-    freezer::{FrozenContainers, InterruptedChecks},
-    starting_execs::{has_starting_exec, wait_for_starting_execs},
+    freezer::{FrozenContainers, InterruptedChecks, has_starting_exec, wait_for_starting_execs},
     usage::cgroup::Freezer,
 };
 
