@@ -160,7 +160,7 @@ impl Pools {
     }
 
     fn call_providers(&mut self, state: &ClusterState, now: Timestamp) -> Vec<Effect> {
-        let status = PoolStatus { listings: self.listings.clone(), notes: self.keeper.notes().clone() };
+        let status = PoolStatus { listings: self.listings.clone(), notes: self.keeper.notes.clone() };
         let mut effects = vec![Effect::PublishPools(status)];
         let mut due = self.keeper.due(state, &self.listings, now, |pool| !self.busy.contains(&pool));
         for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {

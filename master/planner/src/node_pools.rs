@@ -42,11 +42,11 @@ use skein_master_state::{
     state::ClusterState,
 };
 
+use self::grow::GrowthPlan;
 pub use self::{
-    grow::{GrowthPlan, start_time},
+    grow::start_time,
     logs::log_keepers,
     polling::listing_interval,
-    shrink::IdleNode,
     simulate::{PoolForecast, SimulatedPool, simulate},
 };
 use crate::{
@@ -134,12 +134,38 @@ impl From<DeletionPermit> for ProviderCall {
     }
 }
 
+/// Returns random bits for the names of nodes.
+pub type RandomBits<'a> = &'a mut dyn FnMut() -> u64;
+
 pub type ProviderListings = BTreeMap<PoolId, ProviderListing>;
+
+/// What every decision about pools is based on.
+#[derive(Clone, Copy)]
+struct PoolFacts<'a> {
+    state: &'a ClusterState,
+    listings: &'a ProviderListings,
+    now: Timestamp,
+}
+
+impl<'a> PoolFacts<'a> {
+    fn fresh(self, pool: &Pool) -> Option<&'a ProviderListing> {
+        self.listings.get(&pool.id).filter(|listing| self.now.since(listing.at) < FRESH)
+    }
+
+    /// The pool's setting, else the provider's, else the default.
+    fn provision_timeout(self, pool: &Pool) -> Duration {
+        let told = self.fresh(pool).and_then(|listing| listing.provision_timeout);
+        pool.spec.pace.provision_timeout.or(told).unwrap_or(PoolPace::DEFAULT_PROVISION_TIMEOUT)
+    }
+}
+
+/// A change of a record, with its reason.
+type Change = (PoolChange, String);
 
 type Obstacles = BTreeMap<(PoolId, PoolObstacle), String>;
 
 /// In-memory state of the leader's pool controller. Each leader epoch starts with a new one.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct PoolController {
     /// No node is removed before this time, because agents must first reach the new leader.
     trusted_from: Timestamp,
@@ -155,54 +181,39 @@ pub struct PoolController {
     mine: BTreeSet<(PoolId, String)>,
     called: BTreeMap<(PoolId, String, NodeOperation), Timestamp>,
     /// What each pool waits for, shown to users.
-    notes: BTreeMap<PoolId, String>,
+    pub notes: BTreeMap<PoolId, String>,
 }
 
 impl PoolController {
     /// `grace`: time that agents get to find a new leader.
     #[must_use]
     pub fn new(now: Timestamp, grace: Duration) -> Self {
-        Self {
-            trusted_from: now + grace,
-            started_at: now,
-            suspect_since: BTreeMap::new(),
-            wanting_since: None,
-            idle_since: BTreeMap::new(),
-            delistings: follow::Delistings::default(),
-            mine: BTreeSet::new(),
-            called: BTreeMap::new(),
-            notes: BTreeMap::new(),
-        }
+        Self { trusted_from: now + grace, started_at: now, ..Self::default() }
     }
 
-    /// What each pool waits for.
-    #[must_use]
-    pub const fn notes(&self) -> &BTreeMap<PoolId, String> {
-        &self.notes
-    }
-
-    /// Returns the next steps; none when there is nothing to do now. `bits` returns random bits for node names.
+    /// Returns the next steps; none when there is nothing to do now.
     pub fn next_steps(
         &mut self,
         state: &ClusterState,
         listings: &ProviderListings,
         now: Timestamp,
-        bits: &mut dyn FnMut() -> u64,
+        bits: RandomBits<'_>,
     ) -> Vec<PoolStep> {
         self.forget(state);
-        self.delistings.update(state, listings, now);
-        let steps = follow::steps(state, listings, now, self);
+        let facts = PoolFacts { state, listings, now };
+        self.delistings.update(facts);
+        let steps = follow::steps(facts, self);
         if has_effect(state, &steps, now) {
             return steps;
         }
-        let growth = GrowthPlan::plan(state, listings, now);
+        let growth = GrowthPlan::plan(facts);
         self.notes.clone_from(&growth.notes);
         let mut steps = self.growth_steps(&growth, now, bits);
         if steps.is_empty() && now >= self.trusted_from {
-            steps = self.upkeep(state, listings, &growth, now, bits);
+            steps = self.upkeep(facts, &growth, bits);
         }
         if steps.is_empty() && self.wanting_since.is_none() && growth.suspects.is_empty() {
-            return self.removals(state, listings, now);
+            return self.removals(facts);
         }
         let asks = steps
             .iter()
@@ -212,45 +223,28 @@ impl PoolController {
     }
 
     /// Removes dead, unusable and outdated machines, and reports what only an operator can resolve.
-    fn upkeep(
-        &mut self,
-        state: &ClusterState,
-        listings: &ProviderListings,
-        growth: &GrowthPlan,
-        now: Timestamp,
-        bits: &mut dyn FnMut() -> u64,
-    ) -> Vec<PoolStep> {
+    fn upkeep(&mut self, facts: PoolFacts<'_>, growth: &GrowthPlan, bits: RandomBits<'_>) -> Vec<PoolStep> {
+        let PoolFacts { state, now, .. } = facts;
         let mut steps = inspect::rejections(state, &growth.suspects, &mut self.suspect_since, now);
         let (unsure, mut obstacles) = (self.removal_blocker(state, now), growth.obstacles.clone());
-        for pool in state.pools().filter(|pool| fresh(listings, pool, now).is_some()) {
-            let unavailable = listings.get(&pool.id).and_then(|listing| listing.unavailable.clone());
+        for pool in state.pools() {
+            let Some(unavailable) = facts.fresh(pool).map(|listing| listing.unavailable.clone()) else {
+                continue;
+            };
             let may_replace = unsure.is_none() && unavailable.is_none() && steps.is_empty();
             let unlisted = |is_released| kept::unlisted(state, pool, &self.delistings, is_released, now);
-            let outcomes = [
-                (PoolObstacle::Repair, repair::next(state, pool, unsure.as_deref(), &self.delistings, now)),
-                (
-                    PoolObstacle::Unverified,
-                    kept::unverified(pool).or_else(|| unlisted(false)).map_or(Ok(None), Err),
-                ),
-                (
-                    PoolObstacle::Replacement,
-                    replace::next(state, listings, pool, now, bits).map(|next| next.filter(|_| may_replace)),
-                ),
-                (
-                    PoolObstacle::Drain,
-                    unlisted(true).or_else(|| drain::overdue(state, pool, now)).map_or(Ok(None), Err),
-                ),
-                (
-                    PoolObstacle::Machines,
-                    unavailable.or_else(|| inspect::suspension(pool, now)).map_or(Ok(None), Err),
-                ),
-            ];
-            for (obstacle, outcome) in outcomes {
-                match outcome {
-                    Ok(next) => steps.extend(next),
-                    Err(why) => drop(obstacles.insert((pool.id, obstacle), why)),
-                }
+            let mut note =
+                |obstacle, why: Option<String>| obstacles.extend(why.map(|why| ((pool.id, obstacle), why)));
+            let repair = repair::next(state, pool, unsure.as_deref(), &self.delistings, now);
+            let replacement = replace::next(facts, pool, bits).map(|next| next.filter(|_| may_replace));
+            for (obstacle, outcome) in
+                [(PoolObstacle::Repair, repair), (PoolObstacle::Replacement, replacement)]
+            {
+                note(obstacle, outcome.map(|next| steps.extend(next)).err());
             }
+            note(PoolObstacle::Unverified, kept::unverified(pool).or_else(|| unlisted(false)));
+            note(PoolObstacle::Drain, unlisted(true).or_else(|| drain::overdue(state, pool, now)));
+            note(PoolObstacle::Machines, unavailable.or_else(|| inspect::suspension(pool, now)));
             // `removals` reports the remaining one.
             let kinds = PoolObstacle::ALL.into_iter().filter(|kind| *kind != PoolObstacle::Service);
             steps.extend(kinds.filter_map(|kind| report(pool, kind, obstacles.get(&(pool.id, kind)))));
@@ -258,12 +252,7 @@ impl PoolController {
         steps
     }
 
-    fn growth_steps(
-        &mut self,
-        growth: &GrowthPlan,
-        now: Timestamp,
-        bits: &mut dyn FnMut() -> u64,
-    ) -> Vec<PoolStep> {
+    fn growth_steps(&mut self, growth: &GrowthPlan, now: Timestamp, bits: RandomBits<'_>) -> Vec<PoolStep> {
         if growth.is_nothing() {
             self.wanting_since = None;
             return Vec::new();
@@ -284,52 +273,41 @@ impl PoolController {
         steps
     }
 
-    fn removals(
-        &mut self,
-        state: &ClusterState,
-        listings: &ProviderListings,
-        now: Timestamp,
-    ) -> Vec<PoolStep> {
+    fn removals(&mut self, facts: PoolFacts<'_>) -> Vec<PoolStep> {
+        let PoolFacts { state, listings, now } = facts;
         let unsure = self.removal_blocker(state, now);
         let idle = match &unsure {
             Some(_) => Vec::new(),
-            None => shrink::idle(state, listings, now, &self.idle_since),
+            None => shrink::idle(facts, &self.idle_since),
         };
-        let found: BTreeSet<_> = idle.iter().map(|idle| (idle.pool, idle.node.clone())).collect();
+        let found: BTreeSet<_> = idle.iter().map(shrink::IdleNode::key).collect();
         self.idle_since.retain(|key, _| found.contains(key));
         let (mut steps, mut pinned) = (Vec::new(), BTreeMap::new());
         let may_remove = !shrink::awaits_machine(state, now);
         for one in &idle {
-            let since = *self.idle_since.entry((one.pool, one.node.clone())).or_insert(now);
-            let left = one.time_left(state, listings, since, now);
+            let (pool, name) = (one.pool, &one.record.name);
+            let left = one.time_left(facts, *self.idle_since.entry(one.key()).or_insert(now));
             if let Some(blocker) = &one.kept_by {
                 // The timer restarts with each leader, which must not resolve the alert.
-                let is_reported = state
-                    .pool(one.pool)
-                    .is_some_and(|pool| pool.obstacles.contains_key(&PoolObstacle::Service));
+                let is_reported = pool.obstacles.contains_key(&PoolObstacle::Service);
                 if blocker.obstacle == Obstacle::Singleton && (is_reported || left.is_zero()) {
-                    pinned
-                        .entry(one.pool)
-                        .or_insert(format!("node {} is kept: {}", one.node, blocker.reason));
+                    pinned.entry(pool.id).or_insert(format!("node {name} is kept: {}", blocker.reason));
                 }
             } else if may_remove && left.is_zero() {
-                let (node, reason) = (one.node.clone(), one.reason.clone());
-                steps.push(PoolStep { pool: one.pool, node, change: PoolChange::Cordon, reason });
-            } else if may_remove
-                && let std::collections::btree_map::Entry::Vacant(note) = self.notes.entry(one.pool)
-            {
-                let left = left.as_secs();
-                note.insert(format!("node {} is unused and will be removed in {left} s", one.node));
+                steps.push(step(pool, name, PoolChange::Cordon, one.reason(facts)));
+            } else if may_remove {
+                let note = format!("node {name} is unused and will be removed in {} s", left.as_secs());
+                self.notes.entry(pool.id).or_insert(note);
             }
         }
         for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
-            if unsure.is_none() && fresh(listings, pool, now).is_some() {
+            if unsure.is_none() && facts.fresh(pool).is_some() {
                 steps.extend(report(pool, PoolObstacle::Service, pinned.get(&pool.id)));
             }
             let suspended = unsure.as_ref().map(|why| format!("scale-down is suspended: {why}"));
             if let Some(note) = suspended
                 .or_else(|| drain::note(state, pool))
-                .or_else(|| follow::arrival_note(pool, listings, now))
+                .or_else(|| follow::arrival_note(facts, pool))
                 .or_else(|| kept::relief_note(state, now))
                 .or_else(|| kept::note(state, pool, now))
                 .or_else(|| listings.get(&pool.id)?.notice.clone())
@@ -359,9 +337,9 @@ impl PoolController {
         now: Timestamp,
         free: impl Fn(PoolId) -> bool,
     ) -> Vec<ProviderCall> {
-        let mut calls = Vec::new();
+        let (facts, mut calls) = (PoolFacts { state, listings, now }, Vec::new());
         for pool in state.pools().filter(|pool| free(pool.id)) {
-            let Some(listing) = fresh(listings, pool, now) else { continue };
+            let Some(listing) = facts.fresh(pool) else { continue };
             for (verb, phase) in
                 [(NodeOperation::Create, PoolPhase::Asked), (NodeOperation::Delete, PoolPhase::Deleting)]
             {
@@ -507,21 +485,6 @@ fn report(pool: &Pool, obstacle: PoolObstacle, found: Option<&String>) -> Option
     let change = PoolChange::Report { obstacle };
     (found != pool.obstacles.get(&obstacle))
         .then(|| step(pool, "", change, found.cloned().unwrap_or_default()))
-}
-
-fn fresh<'a>(listings: &'a ProviderListings, pool: &Pool, now: Timestamp) -> Option<&'a ProviderListing> {
-    listings.get(&pool.id).filter(|listing| now.since(listing.at) < FRESH)
-}
-
-/// The pool's setting, else the provider's, else the default.
-fn quiet_period(pool: &Pool, listing: Option<&ProviderListing>) -> Duration {
-    let told = listing.and_then(|listing| listing.quiet);
-    pool.spec.pace.quiet.or(told).unwrap_or(PoolPace::DEFAULT_QUIET)
-}
-
-fn provision_timeout(pool: &Pool, listing: Option<&ProviderListing>) -> Duration {
-    let told = listing.and_then(|listing| listing.provision_timeout);
-    pool.spec.pace.provision_timeout.or(told).unwrap_or(PoolPace::DEFAULT_PROVISION_TIMEOUT)
 }
 
 fn machine_of<'a>(listing: &'a ProviderListing, node: &PoolNode) -> Option<&'a Machine> {

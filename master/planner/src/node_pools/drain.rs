@@ -15,18 +15,14 @@ use skein_master_state::{
     state::{ClusterState, NodeData},
 };
 
+use super::Change;
 use crate::disruption::{Obstacle, PLACEMENT_TIMEOUT, Purpose};
 
 /// Each attempt restarts the node's global services, and probably fails like the last one.
 const RETRY_AFTER: Duration = Duration::from_hours(1);
 const OVERDUE_AFTER: Duration = Duration::from_mins(30);
 
-pub(super) fn next(
-    state: &ClusterState,
-    record: &PoolNode,
-    node: &Node,
-    now: Timestamp,
-) -> Option<(PoolChange, String)> {
+pub(super) fn next(state: &ClusterState, record: &PoolNode, node: &Node, now: Timestamp) -> Option<Change> {
     if record.retirement != Some(Retirement::Interrupted) && node.availability == Availability::Active {
         return Some((PoolChange::Keep, "reactivated by a user".to_owned()));
     }

@@ -22,8 +22,8 @@ use skein_master_state::{
 };
 
 use super::{
-    Machine, MachineState, PoolController, ProviderListing, ProviderListings, booting, drain, fresh, inspect,
-    is_machine, machine_of, provision_timeout,
+    Change, Machine, MachineState, PoolController, PoolFacts, ProviderListing, booting, drain, inspect,
+    is_machine, machine_of, step,
 };
 use crate::disruption::{Purpose, is_unverified};
 
@@ -53,14 +53,15 @@ pub(super) struct Delistings {
 }
 
 impl Delistings {
-    pub(super) fn update(&mut self, state: &ClusterState, listings: &ProviderListings, now: Timestamp) {
+    pub(super) fn update(&mut self, facts: PoolFacts<'_>) {
+        let state = facts.state;
         self.since.retain(|node, _| state.node(*node).is_some());
         self.once_listed.retain(|node| state.node(*node).is_some());
         let members =
             state.pools().flat_map(|pool| pool.nodes.values()).filter_map(|one| state.node(one.node?));
         let silent = members.filter(|node| node.liveness != Liveness::Ready);
         self.silences = silent.map(|node| (node.id, self.silent_since(node))).collect();
-        for (pool, listing) in state.pools().filter_map(|pool| Some((pool, fresh(listings, pool, now)?))) {
+        for (pool, listing) in state.pools().filter_map(|pool| Some((pool, facts.fresh(pool)?))) {
             for (node, record) in pool.nodes.values().filter_map(|record| Some((record.node?, record))) {
                 if machine_of(listing, record).is_none_or(|machine| machine.state == MachineState::Deleting) {
                     self.since.entry(node).or_insert(listing.at);
@@ -104,18 +105,12 @@ impl Delistings {
     }
 }
 
-pub(super) fn steps(
-    state: &ClusterState,
-    listings: &ProviderListings,
-    now: Timestamp,
-    keeper: &PoolController,
-) -> Vec<PoolStep> {
+pub(super) fn steps(facts: PoolFacts<'_>, keeper: &PoolController) -> Vec<PoolStep> {
+    let PoolFacts { state, now, .. } = facts;
     let mut steps = Vec::new();
     for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
-        let listing = fresh(listings, pool, now);
-        let mut add = |node: &str, change, reason: String| {
-            steps.push(PoolStep { pool: pool.id, node: node.to_owned(), change, reason });
-        };
+        let listing = facts.fresh(pool);
+        let mut add = |node: &str, change, reason: String| steps.push(step(pool, node, change, reason));
         if let Some(why) = recovery(pool, listing, now) {
             add("", PoolChange::Recover, why.to_owned());
         }
@@ -124,16 +119,16 @@ pub(super) fn steps(
             match_machines(state, pool, listing, &mut met, &mut add);
         }
         for record in pool.nodes.values().filter(|record| !met.contains(&record.name)) {
-            if let Some((change, reason)) = next(state, pool, record, listing, now, keeper)
-                && is_permitted(state, pool, record, &change, now)
+            if let Some((change, reason)) = next(facts, pool, record, keeper)
+                && is_permitted(facts, pool, record, &change)
             {
                 add(&record.name, change, reason);
-            } else if let Some(change) = presence(state, pool, record, listing, &keeper.delistings) {
+            } else if let Some(change) = presence(facts, pool, record, &keeper.delistings) {
                 let reason = if change == PoolChange::Vanish { UNLISTED_AND_SILENT } else { "" };
                 add(&record.name, change, reason.to_owned());
             }
         }
-        steps.extend(inspect::steps(state, pool, listing, now));
+        steps.extend(inspect::steps(facts, pool));
     }
 
     steps
@@ -142,13 +137,12 @@ pub(super) fn steps(
 /// Follows a machine that the provider has lost, while its node is kept. Otherwise a mass loss would hold its instances
 /// forever, and the pool could not replace it.
 fn presence(
-    state: &ClusterState,
+    facts: PoolFacts<'_>,
     pool: &Pool,
     record: &PoolNode,
-    listing: Option<&ProviderListing>,
     delistings: &Delistings,
 ) -> Option<PoolChange> {
-    let (node, listing) = (state.node(record.node?)?, listing?);
+    let (node, listing) = (facts.state.node(record.node?)?, facts.fresh(pool)?);
     if node.liveness == Liveness::Ready || !delistings.contains(node.id) {
         return record.vanished.then_some(PoolChange::Reappear);
     }
@@ -157,19 +151,13 @@ fn presence(
     (!record.vanished && listing.at >= node.liveness_at + max_wait).then_some(PoolChange::Vanish)
 }
 
-fn is_permitted(
-    state: &ClusterState,
-    pool: &Pool,
-    record: &PoolNode,
-    change: &PoolChange,
-    now: Timestamp,
-) -> bool {
+fn is_permitted(facts: PoolFacts<'_>, pool: &Pool, record: &PoolNode, change: &PoolChange) -> bool {
     let purpose = match change {
         PoolChange::GiveUp | PoolChange::Delete => Purpose::Deletion,
         PoolChange::Gone | PoolChange::Discard => Purpose::Delisting,
         _ => return true,
     };
-    purpose.assess(state, now).machine_blocker(pool, record).is_none()
+    purpose.assess(facts.state, facts.now).machine_blocker(pool, record).is_none()
 }
 
 /// Why a recorded failure no longer matters. A failed deletion is cleared when a machine has gone (`apply/machines/pool`).
@@ -236,14 +224,8 @@ fn awaits_unnamed_machine(pool: &Pool, node: &PoolNode, listing: &ProviderListin
         && listing.at >= node.phase_at
 }
 
-fn next(
-    state: &ClusterState,
-    pool: &Pool,
-    record: &PoolNode,
-    listing: Option<&ProviderListing>,
-    now: Timestamp,
-    keeper: &PoolController,
-) -> Option<(PoolChange, String)> {
+fn next(facts: PoolFacts<'_>, pool: &Pool, record: &PoolNode, keeper: &PoolController) -> Option<Change> {
+    let (PoolFacts { state, now, .. }, listing) = (facts, facts.fresh(pool));
     let node = record.node.and_then(|id| state.node(id));
     let later = listing.filter(|listing| listing.at > record.phase_at);
     let listed = listing.and_then(|listing| machine_of(listing, record));
@@ -255,15 +237,15 @@ fn next(
         return Some(step);
     }
     match record.phase {
-        PoolPhase::Asked | PoolPhase::Arriving => arrival(state, pool, record, listing, unlisted, now),
+        PoolPhase::Asked | PoolPhase::Arriving => arrival(facts, pool, record, unlisted),
         PoolPhase::Joined if node.is_none() => {
             if unlisted {
                 return Some((PoolChange::Gone, UNLISTED.to_owned()));
             }
             let returning = PoolNode { asked_at: record.phase_at, ..record.clone() };
-            let (change, reason) = arrival(state, pool, &returning, listing, false, now)?;
+            let (change, reason) = arrival(facts, pool, &returning, false)?;
             // The provider has not failed, so the replacement needs no backoff.
-            let is_over = change == PoolChange::GiveUp && is_permitted(state, pool, record, &change, now);
+            let is_over = change == PoolChange::GiveUp && is_permitted(facts, pool, record, &change);
             Some(if is_over { (PoolChange::Discard, REMOVED.to_owned()) } else { (change, reason) })
         }
         PoolPhase::Joined => None,
@@ -298,7 +280,7 @@ fn reclamation(
     node: &Node,
     listing: &ProviderListing,
     delistings: &Delistings,
-) -> Option<(PoolChange, String)> {
+) -> Option<Change> {
     let is_dead = match node.liveness {
         Liveness::Ready => false,
         Liveness::Unknown => listing.at >= node.liveness_at + CONFIRM_AFTER,
@@ -323,20 +305,14 @@ fn reclamation(
 }
 
 /// Describes the machine that has been booting the longest.
-pub(super) fn arrival_note(pool: &Pool, listings: &ProviderListings, now: Timestamp) -> Option<String> {
-    let record = booting(pool, now).min_by_key(|record| record.asked_at)?;
-    let left = provision_timeout(pool, fresh(listings, pool, now)).saturating_sub(now.since(record.asked_at));
+pub(super) fn arrival_note(facts: PoolFacts<'_>, pool: &Pool) -> Option<String> {
+    let record = booting(pool, facts.now).min_by_key(|record| record.asked_at)?;
+    let left = facts.provision_timeout(pool).saturating_sub(facts.now.since(record.asked_at));
     Some(format!("waiting up to {} s for {} to join", left.as_secs(), record.name))
 }
 
-fn arrival(
-    state: &ClusterState,
-    pool: &Pool,
-    record: &PoolNode,
-    listing: Option<&ProviderListing>,
-    unlisted: bool,
-    now: Timestamp,
-) -> Option<(PoolChange, String)> {
+fn arrival(facts: PoolFacts<'_>, pool: &Pool, record: &PoolNode, unlisted: bool) -> Option<Change> {
+    let (PoolFacts { state, now, .. }, listing) = (facts, facts.fresh(pool));
     if let Some(node) = state.nodes().find(|node| matches_record(pool, record, node)) {
         return Some((PoolChange::Join { node: node.id }, String::new()));
     }
@@ -348,7 +324,7 @@ fn arrival(
     {
         return Some((PoolChange::GiveUp, FailedCall::Create.record(message)));
     }
-    let timeout = provision_timeout(pool, listing);
+    let timeout = facts.provision_timeout(pool);
     if now.since(record.asked_at) >= timeout {
         let text = format!("no agent registered within {} s", timeout.as_secs());
         return Some((PoolChange::GiveUp, text));

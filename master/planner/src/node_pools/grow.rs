@@ -8,8 +8,8 @@
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use skein_common::{
-    NodeId, PoolId, ServiceId, Timestamp,
-    pool::{HourlyCost, NodeTemplate, Pool, PoolObstacle, PoolPhase},
+    NodeId, PoolId, Timestamp,
+    pool::{HourlyCost, NodeTemplate, Pool, PoolNode, PoolObstacle, PoolPhase},
 };
 use skein_master_state::{
     command::{PoolChange, PoolStep},
@@ -17,16 +17,14 @@ use skein_master_state::{
 };
 
 use super::{
-    NodeOperation, Obstacles, ProviderListings, booting, fresh,
+    NodeOperation, Obstacles, PoolFacts, booting,
     inspect::{self, Suspects},
-    is_held,
+    is_held, step,
     trial::{self, PlacementTrial},
 };
 
 /// Assumed until a pool has been measured.
 const START_TIME: Duration = Duration::from_secs(120);
-/// Predictions this far in the past are ignored: the demand was either met or never arrived.
-const LATE: Duration = Duration::from_secs(60);
 /// Maximum number of instance names listed in a reason.
 const NAMED: usize = 3;
 /// A trial adds at most about this many more nodes than instances. Spread rules can require empty ones.
@@ -75,71 +73,62 @@ impl GrowthPlan {
 
     /// Returns what would be requested without waiting for a batch.
     #[must_use]
-    pub fn plan(state: &ClusterState, listings: &ProviderListings, now: Timestamp) -> Self {
+    pub(super) fn plan(facts: PoolFacts<'_>) -> Self {
+        let PoolFacts { state, now, .. } = facts;
         let mut growth = Self::default();
         if state.pools().all(|pool| pool.spec.provider.is_static()) {
             return growth;
         }
-        let mut given = BTreeMap::new();
-        growth.demand_sizes(state, listings, now, &mut given);
+        growth.demand_sizes(facts);
         let mut trial = PlacementTrial::new(state, now);
-        trial.add_provisioning_nodes(state, listings, now);
+        trial.add_provisioning_nodes(facts);
         for ask in &growth.asks {
             let Some(pool) = state.pool(ask.pool) else { continue };
-            if let Some(template) = trial::template(pool, listings, now) {
+            if let Some(template) = trial::template(facts, pool) {
                 trial.join(pool, &template, ask.nodes);
             }
         }
-        for (service, replicas) in predicted_replicas(state, now) {
-            trial.scale(service, replicas);
-        }
+        trial.add_predicted_replicas(state, now);
         trial.place();
         growth.unplaced = trial.unplaced().len();
         if growth.unplaced > 0 {
             growth.cancel_removals(state, &mut trial, now);
         }
         if growth.unplaced > 0 {
-            growth.suspects = inspect::suspects(state, listings, &trial, now);
-            growth.ask_pools(state, listings, now, trial, &mut given);
+            growth.suspects = inspect::suspects(facts, &trial);
+            growth.ask_pools(facts, trial);
         }
         growth
     }
 
     /// Requests nodes for minimum and manually set sizes, regardless of demand.
-    fn demand_sizes(
-        &mut self,
-        state: &ClusterState,
-        listings: &ProviderListings,
-        now: Timestamp,
-        given: &mut BTreeMap<PoolId, u32>,
-    ) {
+    fn demand_sizes(&mut self, facts: PoolFacts<'_>) {
+        let PoolFacts { state, now, .. } = facts;
         for pool in state.pools().filter(|pool| !is_held(state, pool, NodeOperation::Create, now)) {
             let least = pool.manual_size_at(now).unwrap_or(0).max(pool.spec.min);
             if least > pool.staying() {
                 self.obstacles.extend(budget_obstacle(state, pool, now));
-                if pool.machines() < pool.spec.max && room_within_limits(state, listings, pool, now) == 0 {
+                if pool.machines() < pool.spec.max && room_within_limits(facts, pool) == 0 {
                     self.notes.insert(pool.id, LIMITED.to_owned());
                 }
             }
-            let missing = least.saturating_sub(pool.staying()).min(room(state, listings, pool, now, given));
-            if missing == 0 || fresh(listings, pool, now).is_none() {
+            let missing = least.saturating_sub(pool.staying()).min(room(facts, pool, &self.asks));
+            if missing == 0 || facts.fresh(pool).is_none() {
                 continue;
             }
             let reason = match pool.manual_size_at(now) {
                 Some(size) if size >= pool.spec.min => format!("manually set to {size} nodes"),
                 _ => format!("the pool's minimum is {} nodes", pool.spec.min),
             };
-            self.ask(pool, missing, reason, given);
+            self.ask(pool, missing, reason);
         }
     }
 
     /// Cancels pending node removals, which is preferable to requesting new nodes.
     fn cancel_removals(&mut self, state: &ClusterState, trial: &mut PlacementTrial, now: Timestamp) {
         for pool in state.pools().filter(|pool| pool.manual_size_at(now).is_none()) {
-            let leaving = [PoolPhase::Cordoned, PoolPhase::Draining];
-            for record in
-                pool.nodes.values().filter(|node| leaving.contains(&node.phase) && node.retirement.is_none())
-            {
+            let is_leaving = |one: &&PoolNode| matches!(one.phase, PoolPhase::Cordoned | PoolPhase::Draining);
+            for record in pool.nodes.values().filter(is_leaving).filter(|one| one.retirement.is_none()) {
                 let Some(id) = record.node.filter(|id| state.node(*id).is_some()) else { continue };
                 let mut with = trial.clone();
                 with.activate(id);
@@ -149,43 +138,36 @@ impl GrowthPlan {
                     continue;
                 }
                 let reason = format!("capacity for {} pending instances", self.unplaced - left);
-                let (pool, node) = (pool.id, record.name.clone());
-                self.keeps.push(PoolStep { pool, node, change: PoolChange::Keep, reason });
+                self.keeps.push(step(pool, &record.name, PoolChange::Keep, reason));
                 self.unplaced = left;
                 *trial = with;
             }
         }
     }
 
-    fn ask_pools(
-        &mut self,
-        state: &ClusterState,
-        listings: &ProviderListings,
-        now: Timestamp,
-        mut trial: PlacementTrial,
-        given: &mut BTreeMap<PoolId, u32>,
-    ) {
+    fn ask_pools(&mut self, facts: PoolFacts<'_>, mut trial: PlacementTrial) {
+        let PoolFacts { state, now, .. } = facts;
         while self.unplaced > 0 {
             let mut best: Option<PoolOffer<'_>> = None;
             // They matter only if no other pool helps.
             let mut obstacles = Obstacles::new();
             for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
-                let room = room(state, listings, pool, now, given);
-                let Some(template) = trial::template(pool, listings, now) else {
+                let room = room(facts, pool, &self.asks);
+                let Some(template) = trial::template(facts, pool) else {
                     let note = "cannot scale up: the size of a machine is unknown; set template, or run skein pool check";
-                    self.notes.extend(fresh(listings, pool, now).map(|_| (pool.id, note.to_owned())));
+                    self.notes.extend(facts.fresh(pool).map(|_| (pool.id, note.to_owned())));
                     continue;
                 };
                 // Check first whether the pool would help. Only then is it worth noting why it is skipped.
                 let offer = offer(&trial, pool, &template, room.max(1), self.unplaced);
                 let Some(offer) = offer else {
-                    obstacles.extend(template_obstacle(&trial, pool, &template, listings, now));
+                    obstacles.extend(template_obstacle(facts, &trial, pool, &template));
                     continue;
                 };
                 let suspect = self.suspects.iter().find(|(id, _)| *id == pool.id);
                 let suspect = suspect
                     .map(|(_, name)| format!("cannot scale up: node {name} does not take instances yet"));
-                if let Some(why) = suspect.or_else(|| refusal(state, pool, listings, now, room)) {
+                if let Some(why) = suspect.or_else(|| refusal(facts, pool, room)) {
                     obstacles.extend(budget_obstacle(state, pool, now));
                     self.notes.entry(pool.id).or_insert(why);
                     continue;
@@ -196,43 +178,38 @@ impl GrowthPlan {
             }
             let Some(best) = best else { return self.obstacles.extend(obstacles) };
             let reason = reason(&trial, &best);
-            self.ask(best.pool, best.nodes, reason, given);
+            self.ask(best.pool, best.nodes, reason);
             self.unplaced = best.left;
             trial = best.trial;
         }
     }
 
-    fn ask(&mut self, pool: &Pool, nodes: u32, reason: String, given: &mut BTreeMap<PoolId, u32>) {
-        *given.entry(pool.id).or_default() += nodes;
+    fn ask(&mut self, pool: &Pool, nodes: u32, reason: String) {
         self.asks.push(GrowthRequest { pool: pool.id, pool_name: pool.spec.name.clone(), nodes, reason });
     }
 }
 
-/// How many nodes the pool may request, in addition to those `given` to each pool.
-pub(super) fn room(
-    state: &ClusterState,
-    listings: &ProviderListings,
-    pool: &Pool,
-    now: Timestamp,
-    given: &BTreeMap<PoolId, u32>,
-) -> u32 {
+/// How many nodes the pool may request, in addition to those that are `asked` for already.
+pub(super) fn room(facts: PoolFacts<'_>, pool: &Pool, asked: &[GrowthRequest]) -> u32 {
+    let PoolFacts { state, now, .. } = facts;
     if inspect::suspension(pool, now).is_some() {
         return 0;
     }
-    let mut room = room_within_limits(state, listings, pool, now);
+    let mut room = room_within_limits(facts, pool);
     if is_on_probation(state, pool) {
         let is_trying = booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now);
         room = room.min((!is_trying).into());
     }
-    let planned = given.iter().filter_map(|(id, nodes)| Some(state.pool(*id)?.price()?.times(*nodes))).sum();
+    let planned = asked.iter().filter_map(|ask| Some(state.pool(ask.pool)?.price()?.times(ask.nodes))).sum();
     let affordable = state.affordable_machines(pool, planned).unwrap_or(0);
-    room.saturating_sub(given.get(&pool.id).copied().unwrap_or(0)).min(affordable)
+    room.saturating_sub(asked.iter().filter(|ask| ask.pool == pool.id).map(|ask| ask.nodes).sum())
+        .min(affordable)
 }
 
 /// Unlike `apply`, the leader knows the machine size that the provider reports.
-fn room_within_limits(state: &ClusterState, listings: &ProviderListings, pool: &Pool, now: Timestamp) -> u32 {
-    let reported = trial::declared_template(pool, listings, now).unwrap_or_default().capacity;
-    state.room_to_grow(pool, now).min(pool.room_within_limits(reported))
+fn room_within_limits(facts: PoolFacts<'_>, pool: &Pool) -> u32 {
+    let reported = trial::declared_template(facts, pool).unwrap_or_default().capacity;
+    facts.state.room_to_grow(pool, facts.now).min(pool.room_within_limits(reported))
 }
 
 /// Whether the pool risks the price of only one machine at a time, because the previous ones failed.
@@ -249,25 +226,19 @@ fn budget_obstacle(state: &ClusterState, pool: &Pool, now: Timestamp) -> FoundOb
 
 /// Reports a pool that would help if its machines were as declared.
 fn template_obstacle(
+    facts: PoolFacts<'_>,
     trial: &PlacementTrial,
     pool: &Pool,
     real: &NodeTemplate,
-    listings: &ProviderListings,
-    now: Timestamp,
 ) -> FoundObstacle {
-    let declared = trial::declared_template(pool, listings, now).filter(|declared| declared != real)?;
+    let declared = trial::declared_template(facts, pool).filter(|declared| declared != real)?;
     offer(trial, pool, &declared, 1, trial.unplaced().len())?;
     Some(((pool.id, PoolObstacle::Machines), inspect::mismatch(pool, &declared, real)))
 }
 
 /// Why no node is requested from a pool that would help.
-fn refusal(
-    state: &ClusterState,
-    pool: &Pool,
-    listings: &ProviderListings,
-    now: Timestamp,
-    room: u32,
-) -> Option<String> {
+fn refusal(facts: PoolFacts<'_>, pool: &Pool, room: u32) -> Option<String> {
+    let PoolFacts { state, now, .. } = facts;
     let spec = &pool.spec;
     if room == 0 {
         let machines = pool.machines();
@@ -293,9 +264,7 @@ fn refusal(
     if !cooled {
         return Some("cannot scale up: the pool is in cooldown after a scale-down".to_owned());
     }
-    fresh(listings, pool, now)
-        .is_none()
-        .then(|| "cannot scale up: the provider has not responded yet".to_owned())
+    facts.fresh(pool).is_none().then(|| "cannot scale up: the provider has not responded yet".to_owned())
 }
 
 /// Lower is better.
@@ -354,12 +323,8 @@ fn offer<'a>(
 fn reason(before: &PlacementTrial, best: &PoolOffer<'_>) -> String {
     let still = best.trial.unplaced();
     let state = &before.dry_run.state;
-    let helped: Vec<String> = before
-        .unplaced()
-        .into_iter()
-        .filter(|id| !still.contains(id))
-        .filter_map(|id| state.instance(id).map(|instance| state.instance_name(instance)))
-        .collect();
+    let placed = before.unplaced().into_iter().filter(|id| !still.contains(id));
+    let helped = Vec::from_iter(placed.filter_map(|id| Some(state.instance_name(state.instance(id)?))));
     let more = helped.len().saturating_sub(NAMED);
     let names = helped.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
@@ -371,15 +336,4 @@ fn reason(before: &PlacementTrial, best: &PoolOffer<'_>) -> String {
 pub fn start_time(state: &ClusterState) -> Option<Duration> {
     let pools = state.pools().filter(|pool| !pool.spec.provider.is_static());
     pools.map(|pool| pool.start_ms.map_or(START_TIME, Duration::from_millis)).max()
-}
-
-/// Replicas that services will need by the time a node requested now would be ready. Their forecasts use that horizon.
-pub(super) fn predicted_replicas(state: &ClusterState, now: Timestamp) -> Vec<(ServiceId, u32)> {
-    let needs = state.services().filter(|service| service.is_active()).filter_map(|service| {
-        let need = service.autoscale.as_ref()?.foreseen.as_ref()?;
-        let matters = now.since(need.at) < LATE;
-        let grows = service.spec.replicas().is_some_and(|replicas| need.replicas > replicas);
-        (matters && grows).then_some((service.id, need.replicas))
-    });
-    needs.collect()
 }

@@ -18,7 +18,7 @@ use skein_master_state::{
 };
 
 use super::{
-    ProviderListing, ProviderListings, drain, step,
+    PoolFacts, drain, step,
     trial::{self, PlacementTrial, SETTLE_TIME},
 };
 
@@ -26,16 +26,10 @@ use super::{
 pub(super) type Suspects = BTreeSet<(PoolId, String)>;
 
 /// Records the price and the properties of new machines, and concludes `skein pool check`.
-pub(super) fn steps(
-    state: &ClusterState,
-    pool: &Pool,
-    listing: Option<&ProviderListing>,
-    now: Timestamp,
-) -> Vec<PoolStep> {
+pub(super) fn steps(facts: PoolFacts<'_>, pool: &Pool) -> Vec<PoolStep> {
+    let PoolFacts { state, now, .. } = facts;
     let mut steps = Vec::new();
-    if let Some(cost) =
-        listing.and_then(|listing| listing.cost).filter(|cost| pool.quoted_cost != Some(*cost))
-    {
+    if let Some(cost) = facts.fresh(pool).and_then(|one| one.cost.filter(|_| pool.quoted_cost != one.cost)) {
         steps.push(step(pool, "", PoolChange::Quote { cost }, ""));
     }
     let latest = joined(state, pool).filter(|(record, _)| pool.is_representative(record));
@@ -110,15 +104,11 @@ pub(super) fn reject_if_settled(
 }
 
 /// The empty nodes in whose place a new machine would take pending instances.
-pub(super) fn suspects(
-    state: &ClusterState,
-    listings: &ProviderListings,
-    trial: &PlacementTrial,
-    now: Timestamp,
-) -> Suspects {
+pub(super) fn suspects(facts: PoolFacts<'_>, trial: &PlacementTrial) -> Suspects {
+    let PoolFacts { state, now, .. } = facts;
     let (mut found, unplaced) = (Suspects::new(), trial.unplaced().len());
     for pool in state.pools() {
-        let Some(template) = trial::template(pool, listings, now) else { continue };
+        let Some(template) = trial::template(facts, pool) else { continue };
         for (record, node) in joined(state, pool) {
             let is_unused = (node.liveness, node.availability) == (Liveness::Ready, Availability::Active)
                 && replicas_on(&trial.dry_run.state, node.id) == 0
@@ -175,20 +165,10 @@ pub(super) fn mismatch(pool: &Pool, declared: &NodeTemplate, real: &NodeTemplate
         format!("{} MiB", free.memory_bytes >> 20),
         real.platform.arch.clone(),
     ];
-    facts.extend(
-        declared
-            .labels
-            .iter()
-            .filter(|(name, _)| !real.labels.contains_key(*name))
-            .map(|(name, value)| format!("no label {name}={value}")),
-    );
-    facts.extend(
-        declared
-            .generic
-            .iter()
-            .filter(|one| !real.generic.contains(one))
-            .map(|one| format!("no resource {one}")),
-    );
+    let labels = declared.labels.iter().filter(|(name, _)| !real.labels.contains_key(*name));
+    facts.extend(labels.map(|(name, value)| format!("no label {name}={value}")));
+    let resources = declared.generic.iter().filter(|one| !real.generic.contains(one));
+    facts.extend(resources.map(|one| format!("no resource {one}")));
     format!(
         "pending instances fit the template, but not the real machines ({}); change the service or the pool, or \
          measure again with skein pool check {}",

@@ -62,12 +62,8 @@ pub(super) fn next(
                 "node {name} is down, but is not replaced because {why}; to give it up, run skein node rm {name} --force"
             ));
         } else if !is_repairing {
-            return Ok(Some(step(
-                pool,
-                &record.name,
-                PoolChange::Repair,
-                format!("down for {} s", after.as_secs()),
-            )));
+            let reason = format!("down for {} s", after.as_secs());
+            return Ok(Some(step(pool, &record.name, PoolChange::Repair, reason)));
         }
     }
     outcome

@@ -3,29 +3,22 @@
 //! Invariant: an old node drains only when its instances fit elsewhere. Its successor joins first, unless the pool's
 //! maximum or the cost limit leaves no room for both.
 
-use std::collections::BTreeMap;
-
 use skein_common::{
-    Timestamp,
     node::Node,
     pool::{Pool, PoolNode, PoolSpec, Retirement},
 };
-use skein_master_state::{
-    ClusterState,
-    command::{PoolChange, PoolStep},
-};
+use skein_master_state::command::{PoolChange, PoolStep};
 
-use super::{NodeOperation, ProviderListings, booting, drain, grow, inspect, is_held, shrink, step};
+use super::{NodeOperation, PoolFacts, RandomBits, booting, drain, grow, inspect, is_held, shrink, step};
 use crate::disruption::overfilled_node;
 
 /// Returns the next step, or why none of the outdated machines can be replaced.
 pub(super) fn next(
-    state: &ClusterState,
-    listings: &ProviderListings,
+    facts: PoolFacts<'_>,
     pool: &Pool,
-    now: Timestamp,
-    bits: &mut dyn FnMut() -> u64,
+    bits: RandomBits<'_>,
 ) -> Result<Option<PoolStep>, String> {
+    let PoolFacts { state, now, .. } = facts;
     let mut outdated: Vec<_> =
         inspect::joined(state, pool).filter(|(record, _)| is_outdated(record)).collect();
     if outdated.is_empty()
@@ -40,7 +33,7 @@ pub(super) fn next(
     if let Some(why) = inspect::suspension(pool, now) {
         return Err(why);
     }
-    let can_grow = grow::room(state, listings, pool, now, &BTreeMap::new()) > 0;
+    let can_grow = grow::room(facts, pool, &[]) > 0;
     if pool.staying() < pool.manual_size_at(now).unwrap_or(0).max(pool.spec.min) {
         return if can_grow {
             Ok(None)
@@ -63,7 +56,7 @@ pub(super) fn next(
     outdated.sort_by_key(|(record, _)| (!has_successor(pool, record), record.asked_at));
     let mut outcome = Ok(None);
     for (record, node) in outdated {
-        match renew(state, pool, record, node, can_grow, now, bits) {
+        match renew(facts, pool, record, node, can_grow, bits) {
             Ok(step) => return Ok(Some(step)),
             Err(why) => outcome = Err(format!("node {} cannot be replaced: {why}", node.description.name)),
         }
@@ -75,13 +68,12 @@ pub(super) fn next(
 }
 
 fn renew(
-    state: &ClusterState,
+    PoolFacts { state, now, .. }: PoolFacts<'_>,
     pool: &Pool,
     record: &PoolNode,
     node: &Node,
     can_grow: bool,
-    now: Timestamp,
-    bits: &mut dyn FnMut() -> u64,
+    bits: RandomBits<'_>,
 ) -> Result<PoolStep, String> {
     if let Some(why) = drain::obstacle(state, record, node, now) {
         return Err(why);
@@ -89,12 +81,8 @@ fn renew(
     let has_successor = has_successor(pool, record);
     if !has_successor && can_grow {
         let change = PoolChange::AskSuccessor { replaces: record.name.clone() };
-        return Ok(step(
-            pool,
-            &PoolSpec::node_name(&pool.spec.name, bits()),
-            change,
-            format!("replaces {}", record.name),
-        ));
+        let name = PoolSpec::node_name(&pool.spec.name, bits());
+        return Ok(step(pool, &name, change, format!("replaces {}", record.name)));
     }
     let mut trial = shrink::trial(state, now);
     let before = trial.unplaced().len();

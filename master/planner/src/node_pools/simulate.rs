@@ -11,7 +11,7 @@ use skein_master_state::{
     state::ClusterState,
 };
 
-use super::{GrowthPlan, ProviderListing, ProviderListings, shrink};
+use super::{GrowthPlan, PoolFacts, ProviderListing, ProviderListings, shrink};
 use crate::orchestrator::dry_run::DryRun;
 
 const MAX_PASSES: usize = 16;
@@ -46,25 +46,17 @@ pub fn simulate(
     now: Timestamp,
 ) -> Result<PoolForecast, Rejection> {
     let mut dry_run = DryRun::new(state, now);
-    for (number, spec) in specs.into_iter().enumerate() {
+    for (number, spec) in (0..).zip(specs) {
         let known = dry_run.state.pool_by_name(&spec.name).map(|pool| pool.id);
         let spec = Arc::new(spec);
         dry_run.command(match known {
             Some(id) => CommandKind::UpdatePool { id, expected: None, spec },
             // Real ids are random, so the highest ones are free.
-            None => {
-                let number = u64::try_from(number).unwrap_or(0);
-                CommandKind::CreatePool { id: PoolId::from_random(u64::MAX - number), spec }
-            }
+            None => CommandKind::CreatePool { id: PoolId::from_random(u64::MAX - number), spec },
         })?;
     }
-    for (id, replicas) in replicas {
-        dry_run.command(CommandKind::ScaleService {
-            id: *id,
-            expected: None,
-            replicas: *replicas,
-            stops: false,
-        })?;
+    for (&id, &replicas) in replicas {
+        dry_run.command(CommandKind::ScaleService { id, expected: None, replicas, stops: false })?;
     }
     for _ in 0..MAX_PASSES {
         if dry_run.pass().plan.is_empty() {
@@ -75,22 +67,20 @@ pub fn simulate(
     for pool in state.pools() {
         listings.entry(pool.id).or_insert_with(|| ProviderListing { at: now, ..ProviderListing::default() });
     }
-    let growth = GrowthPlan::plan(state, &listings, now);
+    let facts = PoolFacts { state, listings: &listings, now };
+    let growth = GrowthPlan::plan(facts);
     let may_remove = growth.is_nothing() && !shrink::awaits_machine(state, now);
-    let idle = if may_remove { shrink::idle(state, &listings, now, &BTreeMap::new()) } else { Vec::new() };
+    let idle = if may_remove { shrink::idle(facts, &BTreeMap::new()) } else { Vec::new() };
     let pools = state.pools().map(|pool| {
         let asks: Vec<_> = growth.asks.iter().filter(|ask| ask.pool == pool.id).collect();
         let reasons: Vec<_> = asks.iter().map(|ask| ask.reason.clone()).collect();
+        let unneeded = idle.iter().filter(|one| one.pool.id == pool.id && one.kept_by.is_none());
         SimulatedPool {
             name: pool.spec.name.clone(),
             nodes: pool.staying(),
             asked: asks.iter().map(|ask| ask.nodes).sum(),
             reason: reasons.join("; "),
-            idle: idle
-                .iter()
-                .filter(|one| one.pool == pool.id && one.kept_by.is_none())
-                .map(|one| one.node.clone())
-                .collect(),
+            idle: unneeded.map(|one| one.record.name.clone()).collect(),
             note: growth.notes.get(&pool.id).cloned().unwrap_or_default(),
         }
     });

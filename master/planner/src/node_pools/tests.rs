@@ -354,7 +354,7 @@ fn pool_respects_its_minimum_and_manual_size() {
     world.cluster.create(big("web", 4));
     world.live(seconds(60));
     assert_eq!(world.phases(burst), [PoolPhase::Joined; 2], "held, although somebody waits");
-    let note = world.keeper.notes().get(&burst).cloned().unwrap_or_default();
+    let note = world.keeper.notes.get(&burst).cloned().unwrap_or_default();
     assert!(note.contains("manually set"), "{note}");
     world.live(seconds(200));
     assert_eq!(world.phases(burst).len(), 3, "the time is over");

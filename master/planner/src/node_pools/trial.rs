@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::{
-    InstanceId, NodeId, Resources, ServiceId, Timestamp,
+    InstanceId, NodeId, Resources, Timestamp,
     cluster::NetworkMode,
     instance::{DesiredState, Slot},
     node::{Availability, NodeDescription, Platform},
@@ -16,11 +16,13 @@ use skein_common::{
 };
 use skein_master_state::{command::CommandKind, networks::NetworkCommand, state::ClusterState};
 
-use super::{ProviderListings, booting, fresh};
+use super::{PoolFacts, booting};
 use crate::orchestrator::{dry_run::DryRun, stranded_by_load};
 
 /// How long a new node may take to set up its network, and how long a fault must last.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(60);
+/// Predictions this far in the past are ignored: the demand was either met or never arrived.
+const LATE: Duration = Duration::from_secs(60);
 /// Plans have a size limit, so placing everything may take several passes.
 const MAX_PASSES: usize = 16;
 
@@ -37,23 +39,16 @@ impl PlacementTrial {
     }
 
     /// Adds the machines that are being provisioned.
-    pub(super) fn add_provisioning_nodes(
-        &mut self,
-        state: &ClusterState,
-        listings: &ProviderListings,
-        now: Timestamp,
-    ) {
+    pub(super) fn add_provisioning_nodes(&mut self, facts: PoolFacts<'_>) {
+        let PoolFacts { state, now, .. } = facts;
         // A node reports its network just after it has joined.
-        for node in
-            state.nodes().filter(|node| node.network.status.is_none() && node.label(POOL_LABEL).is_some())
-        {
-            if now.since(node.created_at) < SETTLE_TIME {
-                self.start_tunnel(node.id, node.incarnation);
-            }
+        let new = state.nodes().filter(|node| now.since(node.created_at) < SETTLE_TIME);
+        for node in new.filter(|node| node.network.status.is_none() && node.label(POOL_LABEL).is_some()) {
+            self.start_tunnel(node.id, node.incarnation);
         }
         for pool in state.pools() {
             let coming = u32::try_from(booting(pool, now).count()).unwrap_or(u32::MAX);
-            if let Some(template) = template(pool, listings, now).filter(|_| coming > 0) {
+            if let Some(template) = template(facts, pool).filter(|_| coming > 0) {
                 self.join(pool, &template, coming);
             }
         }
@@ -90,12 +85,8 @@ impl PlacementTrial {
         };
         // Real ids are random, so the highest ones are free.
         let id = NodeId::from_random(u64::MAX - self.joined);
-        let kind = CommandKind::RegisterNode {
-            id,
-            description: Arc::new(description),
-            incarnation: 1,
-            replaces: None,
-        };
+        let description = Arc::new(description);
+        let kind = CommandKind::RegisterNode { id, description, incarnation: 1, replaces: None };
         self.dry_run.command(kind).ok()?;
         self.start_tunnel(id, 1);
         Some(id)
@@ -126,33 +117,36 @@ impl PlacementTrial {
         self.dry_run.state.forget_losses_since(&before);
     }
 
-    pub(super) fn activate(&mut self, node: NodeId) {
+    pub(super) fn activate(&mut self, id: NodeId) {
         let availability = Some(Availability::Active);
-        let kind = CommandKind::UpdateNode {
-            id: node,
-            expected: None,
-            availability,
-            labels: None,
-            drain_within: None,
-        };
+        let kind =
+            CommandKind::UpdateNode { id, expected: None, availability, labels: None, drain_within: None };
         let _ = self.dry_run.command(kind);
     }
 
-    pub(super) fn scale(&mut self, service: ServiceId, replicas: u32) {
-        let _ = self.dry_run.command(CommandKind::ScaleService {
-            id: service,
-            expected: None,
-            replicas,
-            stops: false,
-        });
+    /// Scales the services to the replicas that they will need by the time a node requested now would be ready. Their
+    /// forecasts use that horizon.
+    pub(super) fn add_predicted_replicas(&mut self, state: &ClusterState, now: Timestamp) {
+        for service in state.services().filter(|service| service.is_active()) {
+            let need = service.autoscale.as_ref().and_then(|scaling| scaling.foreseen.as_ref());
+            let Some(need) = need.filter(|need| now.since(need.at) < LATE) else { continue };
+            let (id, replicas) = (service.id, need.replicas);
+            if service.spec.replicas().is_some_and(|current| replicas > current) {
+                _ = self.dry_run.command(CommandKind::ScaleService {
+                    id,
+                    expected: None,
+                    replicas,
+                    stops: false,
+                });
+            }
+        }
     }
 
     /// Places every instance that fits somewhere.
     pub(super) fn place(&mut self) {
         for _ in 0..MAX_PASSES {
             let plan = self.dry_run.pass().plan;
-            let placed = plan.create.iter().any(|new| new.placed.is_some()) || !plan.place.is_empty();
-            if !placed && plan.create.is_empty() {
+            if plan.place.is_empty() && plan.create.is_empty() {
                 return;
             }
         }
@@ -189,24 +183,20 @@ impl PlacementTrial {
 }
 
 /// Properties of the pool's future nodes.
-pub(super) fn template(pool: &Pool, listings: &ProviderListings, now: Timestamp) -> Option<NodeTemplate> {
-    let declared = declared_template(pool, listings, now);
+pub(super) fn template(facts: PoolFacts<'_>, pool: &Pool) -> Option<NodeTemplate> {
+    let declared = declared_template(facts, pool);
     let Some(measured) = &pool.measured else { return declared };
     let sized = || NodeTemplate { capacity: measured.capacity, ..pool.spec.template.clone() };
     Some(measured.correct(declared.unwrap_or_else(sized)))
 }
 
 /// What the user set, else what the provider reports.
-pub(super) fn declared_template(
-    pool: &Pool,
-    listings: &ProviderListings,
-    now: Timestamp,
-) -> Option<NodeTemplate> {
+pub(super) fn declared_template(facts: PoolFacts<'_>, pool: &Pool) -> Option<NodeTemplate> {
     let own = &pool.spec.template;
     if own.capacity.cpu_millis > 0 && own.capacity.memory_bytes > 0 {
         return Some(own.clone());
     }
-    let told = fresh(listings, pool, now)?.template.clone()?;
+    let told = facts.fresh(pool)?.template.clone()?;
     let mut labels = told.labels;
     labels.extend(own.labels.clone());
     let generic = if own.generic.is_empty() { told.generic } else { own.generic.clone() };

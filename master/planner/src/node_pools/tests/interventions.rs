@@ -8,7 +8,7 @@ use skein_master_state::command::PoolControl;
 
 use super::{kept::started, *};
 use crate::{
-    node_pools::{GrowthPlan, step},
+    node_pools::{GrowthPlan, PoolFacts, step},
     testing::global,
 };
 
@@ -177,7 +177,11 @@ fn resource_limits_apply_to_the_size_that_the_provider_reports() {
     test.list();
     let capacity = Resources { cpu_millis: 4_000, memory_bytes: GIB };
     test.listings.get_mut(&id).unwrap().template = Some(NodeTemplate { capacity, ..template });
-    let plan = GrowthPlan::plan(&test.cluster.state, &test.listings, test.cluster.now);
+    let plan = GrowthPlan::plan(PoolFacts {
+        state: &test.cluster.state,
+        listings: &test.listings,
+        now: test.cluster.now,
+    });
     assert_eq!(plan.asks[0].nodes, 2);
 }
 
@@ -191,7 +195,7 @@ fn only_created_machines_count_toward_the_hourly_limit() {
     test.quota = None;
     test.run(3);
     assert_eq!(test.phases(id), [PoolPhase::Joined; 2]);
-    assert!(test.keeper.notes()[&id].contains("hourly budget"));
+    assert!(test.keeper.notes[&id].contains("hourly budget"));
 }
 
 #[test]
@@ -241,7 +245,7 @@ fn a_node_that_a_user_has_drained_is_explained() {
     test.cluster.set_availability(test.nodes(id)[0], Availability::Drained);
     test.drop_minimum(id);
     test.wait(2);
-    assert!(test.keeper.notes()[&id].contains("activate it"));
+    assert!(test.keeper.notes[&id].contains("activate it"));
 }
 
 #[test]

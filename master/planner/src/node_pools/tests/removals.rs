@@ -38,7 +38,7 @@ fn a_cordoned_node_reports_that_it_waits_for_its_traffic() {
     test.pass(seconds(1));
     test.pass(QUIET);
     assert_eq!(test.phases(id), [PoolPhase::Cordoned]);
-    let note = &test.keeper.notes()[&id];
+    let note = &test.keeper.notes[&id];
     assert!(note.ends_with("is waiting for its traffic to stop"), "{note}");
 }
 

@@ -260,7 +260,7 @@ fn a_corrected_package_restarts_a_stuck_replacement() {
         test.pass(seconds(5));
     }
     assert_eq!(test.pool(id).nodes.values().filter(|record| record.retirement.is_some()).count(), 1);
-    assert!(test.keeper.notes()[&id].ends_with("to join"));
+    assert!(test.keeper.notes[&id].ends_with("to join"));
     let package = Some(PoolPackage { url: "https://h/p".to_owned(), sha256: "a".repeat(64) });
     let spec = Arc::new(PoolSpec { package, ..pool("burst", 1, 3) });
     test.cluster.accept(CommandKind::UpdatePool { id, expected: None, spec });
