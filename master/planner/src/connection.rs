@@ -96,12 +96,8 @@ impl ConnectionExplanation {
     fn tunnel(&mut self, state: &ClusterState, ends: [&BTreeSet<NodeId>; 2]) -> Result<String, String> {
         let settings = state.network_settings().ok_or("the tunnel is off")?;
         let tunnel = if settings.encrypted { "encrypted with WireGuard" } else { "unencrypted, in VXLAN" };
-        let is_behind_nat = |id: &&NodeId| {
-            state
-                .node(**id)
-                .and_then(|node| node.network.status.as_ref())
-                .is_some_and(|status| status.behind_nat)
-        };
+        let status = |id: NodeId| state.node(id)?.network.status.as_ref();
+        let is_behind_nat = |id: &&NodeId| status(**id).is_some_and(|status| status.behind_nat);
         let [sources, targets] = ends.map(|nodes| nodes.iter().filter(is_behind_nat).collect::<Vec<_>>());
         if sources.iter().all(|source| targets.iter().all(|target| source == target)) {
             return Ok(format!("{tunnel}, directly between the nodes"));

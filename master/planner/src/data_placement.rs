@@ -18,12 +18,14 @@ use skein_common::{
     instance::{InstancePhase, Slot},
     node::{Availability, Liveness, Node},
     placement::PlacementPolicy,
-    service::{Generation, PortPublishing, ServiceSpec, sources_overlap},
+    service::{Generation, ServiceSpec, sources_overlap},
 };
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataRecord, Service},
 };
+
+use crate::port_conflicts::host_mode_ports;
 
 const FIRST: Slot = Slot::Number(1);
 /// Replicas that are stopped together report it within their grace period and this time.
@@ -441,12 +443,9 @@ pub fn conflict(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let repels = |one: &ServiceSpec, other: &ServiceSpec| {
         one.placement.affinities.iter().any(|rule| rule.service == other.name && rule.is_required_away())
     };
-    let mut host_ports = one.ports.iter().filter(|port| matches!(port.publish, PortPublishing::Host { .. }));
     repels(one, other)
         || repels(other, one)
-        || host_ports.any(|own| {
-            other.ports.iter().any(|port| (port.publish, port.protocol) == (own.publish, own.protocol))
-        })
+        || host_mode_ports(one).any(|own| host_mode_ports(other).any(|port| port == own))
 }
 
 #[cfg(test)]

@@ -181,12 +181,10 @@ fn interrupted_job(state: &ClusterState, rollback: &DeployStack) -> Option<Strin
     // Only the completion of its earlier version tells a one-shot service from a server.
     let is_busy_one_shot = |service: &Service| {
         let mut live = state.instances_of(service.id).filter(|one| one.is_live() && one.node.is_some());
+        let earlier = || rollback.services.iter().filter(|spec| spec.name == service.spec.name);
         may_be_one_shot(&service.spec)
-            && live.any(|one| one.failures == 0 && one.observed.failed_attempts() == 0)
-            && rollback
-                .services
-                .iter()
-                .any(|spec| spec.name == service.spec.name && state.had_completed(spec))
+            && live.any(|one| crash_loops::exits(one) == 0)
+            && earlier().any(|spec| state.had_completed(spec))
     };
     let mut busy = runs.filter(|run| (run.runs_now() && is_placed(run.id)) || is_busy_one_shot(run));
     busy.next().map(|run| run.spec.name.clone())

@@ -168,13 +168,8 @@ pub(crate) fn expected_command(state: &ClusterState, mirror: &Mirror) -> Option<
         (primary, Command::HandOver { epoch })
     } else if state.node(primary)?.liveness == Liveness::Down && state.volumes().is_attached(mirror, standby)
     {
-        (
-            standby,
-            Command::TakeOver {
-                epoch,
-                attachment: mirror.attachment(standby).filter(|own| *own == pair.standby)?,
-            },
-        )
+        let attachment = mirror.attachment(standby).filter(|own| *own == pair.standby)?;
+        (standby, Command::TakeOver { epoch, attachment })
     } else {
         return None;
     };

@@ -6,9 +6,11 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     cluster::NetworkMode,
-    service::{PortPublishing, Route, ServicePath, ServiceSpec},
+    service::{Route, ServicePath, ServiceSpec},
 };
 use skein_master_state::{ClusterState, state::Service};
+
+use crate::port_conflicts::host_mode_ports;
 
 const TASKS: &str = "tasks.";
 
@@ -123,10 +125,7 @@ fn is_reachable(state: &ClusterState, client: &ServiceSpec, task: TaskName<'_>) 
     let Some(service) = in_stack.or_else(|| state.service_by_name(task.name)) else {
         return task.port.is_none();
     };
-    service.spec.ports.iter().any(|known| match known.publish {
-        PortPublishing::Host { port } => task.port.is_none_or(|asked| asked == port),
-        PortPublishing::Ingress { .. } => false,
-    })
+    host_mode_ports(&service.spec).any(|(_, port)| task.port.is_none_or(|asked| asked == port))
 }
 
 fn find_task_names(text: &str) -> impl Iterator<Item = TaskName<'_>> {
@@ -145,6 +144,8 @@ fn find_task_names(text: &str) -> impl Iterator<Item = TaskName<'_>> {
 
 #[cfg(test)]
 mod tests {
+    use skein_common::service::PortPublishing;
+
     use super::*;
     use crate::testing::{Cluster, Planning, in_networks, publishing, spec};
 

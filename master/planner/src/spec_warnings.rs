@@ -74,11 +74,8 @@ fn routes(state: &ClusterState, spec: &ServiceSpec, words: &mut Vec<String>) {
 fn usable<'n>(nodes: Vec<&'n Node>, spec: &ServiceSpec, words: &mut Vec<String>) -> Vec<&'n Node> {
     let suiting: Vec<_> =
         nodes.iter().copied().filter(|node| node.satisfies(&spec.placement.constraints)).collect();
-    let excluding = |node: &&&'n Node| {
-        let value = node.label(EXCLUSIVE_LABEL);
-        value.is_some_and(|value| !spec.placement.tolerates(value))
-    };
-    let open: Vec<_> = suiting.iter().filter(|node| !excluding(node)).copied().collect();
+    let open: Vec<_> =
+        suiting.iter().copied().filter(|node| node.untolerated_label(spec).is_none()).collect();
     if !open.is_empty() {
         return open;
     }
@@ -178,23 +175,12 @@ fn sizes(nodes: &[&Node], wanted: Resources, words: &mut Vec<String>) {
     if nodes.iter().any(|node| node.allocatable().lacking(wanted).is_none()) {
         return;
     }
-    let largest = |amount: fn(Resources) -> u64| {
-        nodes.iter().map(|node| amount(node.allocatable())).max().unwrap_or_default()
-    };
-    let (cpu, memory) = (largest(|r| r.cpu_millis), largest(|r| r.memory_bytes));
-    let largest = Resources { cpu_millis: cpu, memory_bytes: memory };
+    let largest = nodes.iter().map(|node| node.allocatable()).fold(Resources::ZERO, Resources::max_each);
     words.push(match largest.lacking(wanted) {
-        Some(ResourceKind::Memory) => {
-            format!(
-                "spec.resources.reservation.memory_bytes: {} requested, largest node has {memory}",
-                wanted.memory_bytes
-            )
-        }
-        Some(ResourceKind::Cpu) => {
-            format!(
-                "spec.resources.reservation.cpu_millis: {} requested, largest node has {cpu}",
-                wanted.cpu_millis
-            )
+        Some(kind) => {
+            let field = if kind == ResourceKind::Cpu { "cpu_millis" } else { "memory_bytes" };
+            let (wanted, largest) = (wanted.get(kind), largest.get(kind));
+            format!("spec.resources.reservation.{field}: {wanted} requested, largest node has {largest}")
         }
         None => "spec.resources.reservation: no single node has both enough cpu and enough memory".to_owned(),
     });

@@ -16,11 +16,11 @@ use skein_common::{
     NodeId,
     image::is_pushed,
     node::{Liveness, Node},
-    service::{MountKind, PortPublishing, Protocol, PullPolicy, ServiceSpec},
+    service::{MountKind, Protocol, PullPolicy, ServiceSpec},
 };
 use skein_master_state::{ClusterState, state::Service, storage::mirrors::protocol::Support};
 
-use crate::volume_move::services_with_data;
+use crate::{port_conflicts::host_mode_ports, volume_move::services_with_data};
 
 /// What containers need from a node, besides capacity.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl StartNeeds {
         let mut needs = Self::default();
         for Service { spec, .. } in services {
             needs.paths.extend(required_paths(spec).map(str::to_owned));
-            needs.ports.extend(host_ports(spec));
+            needs.ports.extend(host_mode_ports(spec));
             // The state has the platform of a pushed image, and equal nodes pull equal images.
             let image = &spec.container.image;
             if !is_pushed(image) && (spec.container.pull == PullPolicy::Never || architectures.len() > 1) {
@@ -67,13 +67,6 @@ fn required_paths(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let binds = spec.container.mounts.iter().filter(|one| one.kind == MountKind::Bind && !one.options.create);
     let paths = binds.map(|mount| mount.source.as_str()).chain(spec.host_devices());
     paths.filter(|path| path.starts_with('/') && !path.contains("{{"))
-}
-
-fn host_ports(spec: &ServiceSpec) -> impl Iterator<Item = (Protocol, u16)> {
-    spec.ports.iter().filter_map(|one| match one.publish {
-        PortPublishing::Host { port } => Some((one.protocol, port)),
-        PortPublishing::Ingress { .. } => None,
-    })
 }
 
 /// Whether a service of the stack creates this directory when it starts.
@@ -185,7 +178,8 @@ impl StartSurvey {
         };
         if let Some(path) = required_paths(spec).find(is_missing) {
             Some(format!("{name} lacks {path}"))
-        } else if let Some((protocol, port)) = host_ports(spec).find(|port| missing.ports.contains(port)) {
+        } else if let Some((protocol, port)) = host_mode_ports(spec).find(|port| missing.ports.contains(port))
+        {
             Some(format!("another process on {name} uses port {port}/{protocol}"))
         } else {
             (spec.container.pull == PullPolicy::Never && missing.images.contains(image))

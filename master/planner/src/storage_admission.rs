@@ -81,6 +81,12 @@ pub struct StorageUse<'a> {
     pub source: String,
 }
 
+impl<'a> StorageUse<'a> {
+    fn of_first_replica(service: &'a Service, mount: &'a Mount) -> Self {
+        Self { service, slot: 1, mount, source: mount.source.clone() }
+    }
+}
+
 /// What an accepted command requires.
 #[derive(Debug, Default)]
 pub struct AdmittedStorage {
@@ -210,8 +216,11 @@ impl<'a> StorageAdmission<'a> {
     pub fn required(self) -> Vec<StorageUse<'a>> {
         let uses = self.uses();
         let full_names = uses.iter().filter_map(|one| other_names::under_full_name(self, one)).collect();
-        let dropped =
-            self.new_specs().flat_map(|spec| changed_mounts::unverified(self.before, &spec)).collect();
+        let dropped = self
+            .new_specs()
+            .flat_map(|spec| changed_mounts::unreported(self.before, &spec))
+            .map(|(one, ..)| one)
+            .collect();
         [uses, full_names, dropped, empty_paths::added_readers(self), self.device_uses()].concat()
     }
 
@@ -239,12 +248,7 @@ impl<'a> StorageAdmission<'a> {
                 specs.flat_map(|spec| &spec.container.mounts).any(|open| open.source == mount.source)
             };
             let new = service.spec.device_volumes().filter(|mount| !is_open(mount));
-            uses.extend(new.map(|mount| StorageUse {
-                service,
-                slot: 1,
-                mount,
-                source: mount.source.clone(),
-            }));
+            uses.extend(new.map(|mount| StorageUse::of_first_replica(service, mount)));
         }
         uses
     }
@@ -281,14 +285,8 @@ impl<'a> StorageAdmission<'a> {
             let marked = spec.container.mounts.iter().filter(|mount| !spec.protects(&mount.target));
             let others = paths.chain(marked.filter(|mount| self.intent.external.contains(&mount.source)));
             let all = volumes.chain(others.map(|mount| (mount, mount.source.clone())));
-            uses.extend(
-                all.filter(|(mount, _)| is_open(mount) == already_open).map(|(mount, source)| StorageUse {
-                    service,
-                    slot,
-                    mount,
-                    source,
-                }),
-            );
+            let selected = all.filter(|(mount, _)| is_open(mount) == already_open);
+            uses.extend(selected.map(|(mount, source)| StorageUse { service, slot, mount, source }));
         }
         uses
     }
@@ -352,10 +350,13 @@ impl<'a> StorageAdmission<'a> {
             first_use::locate(self, uses, survey, &mut admitted)?;
         }
         self.device_uses().iter().try_for_each(|one| self.check_conflicts(one, survey))?;
-        for spec in self.new_specs().filter(|_| self.is_deployment()) {
+        let ignored_options = self.new_specs().flat_map(|spec| {
             let ignored = changed_mounts::ignored_options(self.before, &spec, self.intent, survey);
-            admitted.warnings.extend(ignored.into_iter().map(|text| (spec.name.clone(), text)));
-        }
+            ignored.into_iter().map(move |text| (spec.name.clone(), text))
+        });
+        // Only a deployment must confirm them.
+        let (to_confirm, to_report): (Vec<_>, Vec<_>) = ignored_options.partition(|_| self.is_deployment());
+        admitted.warnings.extend(to_confirm);
         for one in &all {
             admitted.adopted.extend(empty_paths::prepared(self.after, one, survey, &admitted.adopted));
         }
@@ -392,10 +393,7 @@ impl<'a> StorageAdmission<'a> {
         // A rejection would block a host path that all nodes have, an old leftover, or an unrelated project.
         admitted.warnings.extend(findings(&others, |one| first_use::unused_copy(self, one, survey)));
         admitted.warnings.extend(findings(&all, |one| other_names::renamed_project(self, one, survey)));
-        for spec in self.new_specs().filter(|_| !self.is_deployment()) {
-            let ignored = changed_mounts::ignored_options(self.before, &spec, self.intent, survey);
-            admitted.warnings.extend(ignored.into_iter().map(|text| (spec.name.clone(), text)));
-        }
+        admitted.warnings.extend(to_report);
 
         Ok(admitted)
     }

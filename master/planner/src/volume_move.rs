@@ -84,17 +84,19 @@ pub fn survey<'a>(
         check_service(state, service, from, request)?;
         let (movable, left): (Vec<_>, Vec<_>) = unnamed_data(state, service, from)
             .partition(|data| data.kind.storage().is_some_and(Storage::can_move) && !own.is_empty());
-        check_left_data(state, service, &left, request)?;
+        if let Some(NodeData { kind, source, .. }) = left.first().filter(|_| !request.accepts_change) {
+            let (name, to) = (&service.spec.name, state.node_name(to));
+            return Err(format!(
+                "{name} also has data in {kind} {source}, which cannot be moved: copy it to {to} yourself or give it up, \
+                 then add --accept-storage-change"
+            ));
+        }
         volumes.extend(movable.into_iter().map(|data| data.source));
         for (replica, _) in own {
             // A finished run can have mounts that its owner no longer has.
-            volumes.extend(
-                state
-                    .volumes()
-                    .volume_names(service, replica.1)
-                    .into_iter()
-                    .filter(|_| service.owner.is_none()),
-            );
+            if service.owner.is_none() {
+                volumes.extend(state.volumes().volume_names(service, replica.1));
+            }
             replicas.push(replica);
         }
     }
@@ -192,21 +194,4 @@ fn check_service(
         }
     }
     Ok(())
-}
-
-fn check_left_data(
-    state: &ClusterState,
-    service: &Service,
-    left: &[NodeData],
-    request: MoveRequest<'_>,
-) -> Result<(), String> {
-    let (name, to) = (&service.spec.name, state.node_name(request.to));
-    match left.first().filter(|_| !request.accepts_change) {
-        Some(data) => Err(format!(
-            "{name} also has data in {} {}, which cannot be moved: copy it to {to} yourself or give it up, then add \
-             --accept-storage-change",
-            data.kind, data.source
-        )),
-        None => Ok(()),
-    }
 }

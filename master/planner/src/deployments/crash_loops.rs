@@ -71,7 +71,7 @@ pub(super) fn fail_crash_loops(
     }
 }
 
-const fn exits(instance: &Instance) -> u32 {
+pub(super) const fn exits(instance: &Instance) -> u32 {
     instance.failures + instance.observed.failed_attempts()
 }
 

@@ -217,13 +217,8 @@ fn of_declared(
 pub fn is_stranded(state: &ClusterState, instance: &Instance) -> bool {
     let is_pending = instance.is_live() && instance.node.is_none();
     let service = state.service(instance.service).filter(|_| is_pending);
-    let pin = service.and_then(|service| {
-        Replica { state, service, slot: instance.slot }.pin(
-            instance.generation,
-            &PlannedNodes::new(),
-            state.time(),
-        )
-    });
+    let replica = service.map(|service| Replica { state, service, slot: instance.slot });
+    let pin = replica.and_then(|one| one.pin(instance.generation, &PlannedNodes::new(), state.time()));
     let node = pin.filter(|pin| pin.until.is_none()).and_then(|pin| state.node(pin.node));
     node.is_some_and(|node| node.liveness == Liveness::Down)
         && state

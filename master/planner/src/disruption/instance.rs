@@ -32,7 +32,7 @@ impl Assessment<'_> {
     /// Whether and how a placed instance moves. A replacement that is stuck does not change this, so it keeps trying.
     #[must_use]
     pub fn ruling(&self, instance: &Instance) -> Ruling {
-        self.ruling_on(self.obstacle(instance).as_ref())
+        self.obstacle(instance).map_or(Ruling::Allow, |(obstacle, _)| obstacle.ruling(self.purpose))
     }
 
     /// Why the instance does not move, or why its move does not finish.
@@ -42,10 +42,6 @@ impl Assessment<'_> {
         let stuck = || self.stuck_replacement(instance).filter(hinders);
         let (obstacle, reason) = self.obstacle(instance).filter(hinders).or_else(stuck)?;
         Some(Blocker { obstacle, reason: reason.into_owned() })
-    }
-
-    fn ruling_on(&self, found: Option<&Finding>) -> Ruling {
-        found.map_or(Ruling::Allow, |(obstacle, _)| obstacle.ruling(self.purpose))
     }
 
     /// The most serious obstacle.
@@ -79,7 +75,7 @@ impl Assessment<'_> {
         let restarts = obstacle.ruling(self.purpose) == Ruling::Restart;
         let worse = restarts.then(|| self.restart_obstacle(instance, latest, own)).flatten();
         worse
-            .filter(|found| self.ruling_on(Some(found)) > Ruling::Restart)
+            .filter(|found| found.0.ruling(self.purpose) > Ruling::Restart)
             .or(Some((obstacle, reason.into())))
     }
 

@@ -139,23 +139,16 @@ pub(super) fn ignored_options(
     changed.map(describe).collect()
 }
 
-/// The volumes that `new` drops, and for which only a survey shows whether they have data.
-pub(super) fn unverified<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<StorageUse<'a>> {
-    unreported(state, new).into_iter().map(|(one, ..)| one).collect()
-}
-
 /// An agent can take minutes to notice the first write to project files. Returns those that `new` drops while a
 /// container has them open, each with the record that a write would cause, and with its replacement.
-fn unreported<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<(StorageUse<'a>, DataRecord, String)> {
+pub(super) fn unreported<'a>(
+    state: &'a ClusterState,
+    new: &ServiceSpec,
+) -> Vec<(StorageUse<'a>, DataRecord, String)> {
     let Some(service) = state.service_by_name(&new.name) else { return Vec::new() };
     let nodes: BTreeSet<_> = state.instances_of(service.id).filter_map(|one| one.occupies()).collect();
-    let is_recorded = |mount: &Mount| {
-        state
-            .volumes()
-            .data_by_name(&new.name)
-            .flat_map(|(_, records)| records)
-            .any(|one| one.source == mount.source)
-    };
+    let records = || state.volumes().data_by_name(&new.name).flat_map(|(_, records)| records);
+    let is_recorded = |mount: &Mount| records().any(|one| one.source == mount.source);
     let mut found = Vec::new();
     let volumes = service.spec.local_volumes().filter(|mount| mount.options.files.is_some());
     for mount in volumes.filter(|mount| new.protects(&mount.target) && !is_recorded(mount)) {
@@ -175,7 +168,7 @@ fn unreported<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<(StorageUse
                 stack: None,
             };
             let instead = replacement(&record, Some(&service.spec.container.mounts), &new.container.mounts);
-            let dropped = StorageUse { service, slot: 1, mount, source: mount.source.clone() };
+            let dropped = StorageUse::of_first_replica(service, mount);
             found.extend(instead.map(|instead| (dropped, record, instead)));
         }
     }

@@ -73,12 +73,7 @@ pub(super) fn added_readers(admission: StorageAdmission<'_>) -> Vec<StorageUse<'
         };
         if spec.is_in_project() && !spec.mode.is_per_node() {
             let mounts = spec.container.mounts.iter().filter(is_added);
-            found.extend(mounts.map(|mount| StorageUse {
-                service,
-                slot: 1,
-                mount,
-                source: mount.source.clone(),
-            }));
+            found.extend(mounts.map(|mount| StorageUse::of_first_replica(service, mount)));
         }
     }
     found
