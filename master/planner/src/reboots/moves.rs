@@ -7,29 +7,18 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     NodeId, OperationId,
-    node::{
-        Node,
-        maintenance::{RebootOptions, RebootStep},
-    },
+    node::{Node, maintenance::RebootOptions},
     random::mix,
     service::ServiceSpec,
 };
-use skein_master_state::{
-    CommandKind, FeatureLevel,
-    storage::{
-        data_locations::DataCommand,
-        operations::{DataMove, Operation, OperationKind, OperationStep, StepWork},
-    },
-};
+use skein_master_state::storage::operations::{DataMove, Operation, OperationKind, OperationStep};
+use skein_master_state::{CommandKind, FeatureLevel, storage::data_locations::DataCommand};
 
-use super::{RebootPlanner, Transition, impact::RebootImpact};
+use super::{RebootPlanner, RebootStep, Transition, impact::RebootImpact};
 use crate::{
     orchestrator::dry_run::DryRun,
     volume_move::{MoveRequest, services_with_data, survey},
-    volume_tasks::{
-        OperationKey, VolumePlanner,
-        moves::requests::{target_of, waiting},
-    },
+    volume_tasks::{OperationKey, VolumePlanner, moves::requests::target_of},
 };
 
 impl RebootPlanner<'_> {
@@ -50,12 +39,11 @@ impl RebootPlanner<'_> {
 
     /// The impact that remains once the data of the services that would be interrupted has moved, as far as it may.
     pub(super) fn impact(&self, node: &Node, options: RebootOptions) -> RebootImpact {
-        let (before, mut run) =
-            (RebootImpact::of(self.state, node, self.now), DryRun::new(self.state, self.now));
+        let before = RebootImpact::of(self.state, node, self.now);
         if node.reboot().is_some_and(|one| one.step != RebootStep::Queued) || self.moves_of(node).is_some() {
             return before;
         }
-        let (mut moves, mut obstacles) = (Vec::<OperationStep>::new(), Vec::new());
+        let (mut run, mut moves, mut obstacles) = (DryRun::new(self.state, self.now), Vec::new(), Vec::new());
         let tied = before.tied.iter().filter_map(|id| self.state.service(*id));
         let targets = tied.filter(|one| self.may_move(&one.spec, options)).map(|one| target_of(one));
         for target in BTreeSet::from_iter(targets) {
@@ -63,10 +51,9 @@ impl RebootPlanner<'_> {
             if !services_with_data(&run.state, node.id).any(|one| target_of(one) == target) {
                 continue;
             }
+            let after = Vec::from_iter(moves.len().checked_sub(1));
             match try_move(&mut run, node.id, target, options.move_data) {
-                Ok(step) => {
-                    moves.push(OperationStep { after: Vec::from_iter(moves.len().checked_sub(1)), ..step })
-                }
+                Ok(step) => moves.push(OperationStep { after, ..step }),
                 Err(reason) => obstacles.push(format!("a drain could not move its data either: {reason}")),
             }
         }
@@ -74,9 +61,7 @@ impl RebootPlanner<'_> {
             return RebootImpact { obstacles, ..before };
         }
         let mut after = RebootImpact::of(&run.state, node, self.now);
-        after
-            .restarts
-            .extend(moves.iter().map(|step| format!("{} moves to another node with its data", step.target)));
+        after.restarts.extend(moves.iter().map(|step| format!("{} moves away with its data", step.target)));
         // In the trial, every instance has become ready.
         RebootImpact { moves, obstacles, unready: before.unready, ..after }
     }
@@ -107,10 +92,7 @@ impl RebootPlanner<'_> {
         }
         let step = operation.steps.iter().find(|step| step.is_unsuccessful())?;
         let place = planner.whereabouts(step).unwrap_or_default();
-        Some((
-            RebootStep::Skipped,
-            format!("the move of {} did not succeed: {}{place}", step.target, step.message),
-        ))
+        Some((RebootStep::Skipped, format!("failed to move {}: {}{place}", step.target, step.message)))
     }
 }
 
@@ -119,24 +101,15 @@ fn try_move(run: &mut DryRun, from: NodeId, target: &str, moves_all: bool) -> Re
     let step = DataMove { from, to: None, avoid: Vec::new(), accepts_change: false, may_stop: true };
     let planner = volume_planner(run);
     let (step, to) = planner.plan_departure(target, step, moves_all, &mut Vec::new())?;
-    let (moved, users) =
-        survey(&planner.state, MoveRequest { target, from: Some(from), to, accepts_change: false })?;
-    let mut trial = run.clone();
-    trial.state = users.iter().fold(trial.state, |state, user| state.without(user.id));
-    trial.command(CommandKind::Data(DataCommand::Move(moved))).map_err(|rejection| rejection.to_string())?;
-    trial.settle();
-    *run = trial;
-    Ok(waiting(target.to_owned(), StepWork::Move(step), Vec::new(), to))
+    let request = MoveRequest { target, from: Some(from), to, accepts_change: false };
+    let (moved, users) = survey(&planner.state, request)?;
+    users.iter().for_each(|user| run.state = run.state.without(user.id));
+    let switched = run.command(CommandKind::Data(DataCommand::Move(moved)));
+    run.settle();
+    switched.map(|()| step).map_err(|rejection| rejection.to_string())
 }
 
 fn volume_planner(run: &DryRun) -> VolumePlanner {
-    let (state, tasks) = (Arc::new(run.state.clone()), run.state.volume_tasks().clone());
-    VolumePlanner {
-        state,
-        tasks,
-        agents: BTreeSet::new(),
-        calls: BTreeSet::new(),
-        starts: Arc::default(),
-        now: run.now(),
-    }
+    let (tasks, (agents, calls, starts)) = (run.state.volume_tasks().clone(), Default::default());
+    VolumePlanner { state: Arc::new(run.state.clone()), tasks, agents, calls, starts, now: run.now() }
 }

@@ -93,7 +93,7 @@ fn data_moves_once_and_its_node_reboots_last_whichever_node_leads() {
         let plan = site.planner().assess(site.node(first), MOVING);
         assert_eq!(
             (plan.interruptions, plan.restarts.concat()),
-            (vec![], "db moves to another node with its data".to_owned())
+            (vec![], "db moves away with its data".to_owned())
         );
         site.queue(&nodes, MOVING);
         let rebooted = site.finish_moving(&DONE);
@@ -174,7 +174,7 @@ fn a_failed_move_skips_the_node_and_a_repeated_command_tries_again() {
     let failure = StepResult::Failed { reason: "the disk is full".to_owned(), unchanged: true };
     assert_eq!(site.finish_moving(&failure), []);
     let expected = format!(
-        "the move of db did not succeed: the disk is full; its data stays on {}",
+        "failed to move db: the disk is full; its data stays on {}",
         site.node(node).description.name
     );
     assert_eq!((&site.reboot(node).message, site.node_of("db")), (&expected, node));

@@ -54,7 +54,7 @@ pub(crate) fn target_of(service: &Service) -> &str {
     Some(service.spec.stack()).filter(|stack| !stack.is_empty()).unwrap_or(&service.spec.name)
 }
 
-pub(crate) fn waiting(target: String, work: StepWork, after: Vec<usize>, node: NodeId) -> OperationStep {
+fn waiting(target: String, work: StepWork, after: Vec<usize>, node: NodeId) -> OperationStep {
     OperationStep { after, node: Some(node), ..OperationStep::new(target, work) }
 }
 
@@ -110,27 +110,22 @@ impl VolumePlanner {
             if own.all(|service| planned.iter().any(|((id, _), _)| *id == service.id)) {
                 continue;
             }
-            let (step, to) = self.plan_departure(target, step, moves_all, &mut planned)?;
-            steps.push(waiting(
-                target.to_owned(),
-                StepWork::Move(step),
-                Vec::from_iter(steps.len().checked_sub(1)),
-                to,
-            ));
+            let (step, _) = self.plan_departure(target, step, moves_all, &mut planned)?;
+            steps.push(OperationStep { after: Vec::from_iter(steps.len().checked_sub(1)), ..step });
         }
         self.check_replacements(drain, avoid)?;
         steps.push(waiting(name.clone(), StepWork::Drain(drain), (0..steps.len()).collect(), from));
         Ok(self.new_operation(key, OperationKind::DrainNode(from), name, steps))
     }
 
-    /// Completes the step that moves a stack's data off a node, predicts its destination, and adds it to `planned`.
+    /// The step that moves a stack's data off a node, and its predicted destination, which `planned` also receives.
     pub(crate) fn plan_departure(
         &self,
         target: &str,
         mut step: DataMove,
         moves_all: bool,
         planned: &mut Vec<PlannedMove>,
-    ) -> Result<(DataMove, NodeId), String> {
+    ) -> Result<(OperationStep, NodeId), String> {
         let (volumes, name) = (self.state.volumes(), self.state.node_name(step.from));
         let (work, to) = self.choose_destination(target, &step, planned)?;
         self.check_not_restoring(&work.replicas, None)?;
@@ -147,7 +142,7 @@ impl VolumePlanner {
         // The step chooses again when it starts, perhaps on a leader that has not asked the nodes.
         step.avoid.extend(self.unable_nodes(&work.replicas));
         planned.extend(work.replicas.into_iter().map(|replica| (replica, to)));
-        Ok((step, to))
+        Ok((waiting(target.to_owned(), StepWork::Move(step), Vec::new(), to), to))
     }
 
     /// Data stays where it is once the reboot that it makes way for will not happen.
