@@ -1,6 +1,6 @@
-//! Table rows for pushed images, and image references in other tables.
+//! Table rows for pushed images and followed tags, and image references in other tables.
 
-use skein_proto::v1::Image;
+use skein_proto::v1::{FollowedImage, Image};
 
 use super::{TableRow, text};
 
@@ -35,4 +35,23 @@ impl TableRow for Image {
     });
 
     name_and_json!(|row| row.reference.clone(), "Image");
+}
+
+/// Shows the first of the tag's updates.
+impl TableRow for FollowedImage {
+    columns!(|tag, now| {
+        let update = tag.updates.first().cloned().unwrap_or_default();
+        let state = text::enum_word(update.state().as_str_name(), "IMAGE_UPDATE_STATE_");
+        [
+            column("STACK", tag.stack.clone()),
+            column("IMAGE", tag.image.clone()),
+            wide("SERVICES", tag.services.join(",")),
+            column("CHECKED", text::age(tag.checked_at.as_ref(), now)),
+            column("DIGEST", update.reference.rsplit(':').take(1).flat_map(str::chars).take(12).collect()),
+            column("STATE", if tag.updates.is_empty() { "no update".to_owned() } else { state }),
+            column("REASON", update.reason),
+        ]
+    });
+
+    name_and_json!(|row| row.image.clone(), "FollowedImage");
 }

@@ -16,6 +16,8 @@ fn compressing(channel: Connection) -> ImageServiceClient<Connection> {
 
 wrappers! {
     fn delete_image(reference: String) = Write images.delete_image(DeleteImageRequest { request_id });
+    fn image_updates(stack: &str) -> v1::ListImageUpdatesResponse =
+        Read images.list_image_updates(ListImageUpdatesRequest);
 }
 
 impl ApiClient {

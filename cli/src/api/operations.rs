@@ -28,6 +28,8 @@ forwarders! {
         Resumable operations.retire_node.operation;
     fn clone_stack(CloneStackRequest { request_id }) -> v1::CloneStackResponse =
         Resumable operations.clone_stack;
+    fn update_images(UpdateImagesRequest { request_id }) -> v1::UpdateImagesResponse =
+        Resumable operations.update_images;
 }
 
 impl ApiClient {

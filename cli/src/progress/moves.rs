@@ -99,6 +99,8 @@ pub fn action(step: &OperationStep) -> Option<String> {
         OperationStepKind::Start | OperationStepKind::DeployCopy => "starting",
         OperationStepKind::CheckCopy => "checking",
         OperationStepKind::FinishCopy => "finishing",
+        OperationStepKind::Rehearse => "rehearsing",
+        OperationStepKind::Release => "deploying",
         _ => return None,
     };
     let taken =

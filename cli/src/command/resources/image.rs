@@ -1,5 +1,7 @@
 //! `skein image`: manages the images that the cluster stores itself.
 
+mod updates;
+
 use clap_complete::ArgValueCompleter;
 use skein_common::{image::with_tag, service::image_reference_error};
 use skein_output::image::version;
@@ -7,12 +9,14 @@ use skein_proto::v1::Image;
 
 use crate::{app::App, command::each, completion, failure::Result, images::push::push};
 
-/// Manage images that are stored in the cluster instead of a registry
+/// Update images from registries, or store images in the cluster
 #[derive(Debug, clap::Subcommand)]
 pub enum ImageCommand {
     Push(PushArgs),
     Ls(LsArgs),
     Rm(RmArgs),
+    Updates(updates::ListArgs),
+    Update(updates::UpdateArgs),
 }
 
 /// Send images from the local Docker to the cluster
@@ -68,6 +72,8 @@ fn parse_name(text: &str) -> Result<String, String> {
 /// When the command fails.
 pub async fn run(app: &App, command: ImageCommand) -> Result<()> {
     match command {
+        ImageCommand::Updates(args) => updates::list(app, args).await,
+        ImageCommand::Update(args) => Box::pin(updates::update(app, args)).await,
         ImageCommand::Push(args) => {
             for name in &args.images {
                 let image = Box::pin(push(app, &args.stack, name)).await?;
