@@ -90,7 +90,7 @@ pub async fn run(app: &App, command: BackupCommand) -> Result<()> {
     }
 }
 
-async fn save(app: &App, file: &Path) -> Result<()> {
+pub(super) async fn save(app: &App, file: &Path) -> Result<()> {
     let path = app.folder.join(file);
     // Create the file before contacting a master, because this step fails most often.
     let staged = stage(&path).map_err(|error| unwritable(file, &error))?;

@@ -7,6 +7,7 @@ mod join;
 mod key;
 mod secure;
 mod status;
+mod upgrade;
 
 use clap_complete::ArgValueCompleter;
 use skein_proto::v1::{AddMasterRequest, RemoveMasterResponse};
@@ -17,6 +18,7 @@ use crate::{app::App, completion, failure::Result};
 #[derive(Debug, clap::Subcommand)]
 pub enum ClusterCommand {
     Create(create::CreateArgs),
+    Upgrade(upgrade::UpgradeArgs),
     /// Show the masters, the leader, and any masters that are lagging or unreachable
     ///
     /// skein queries each master directly, so this command works even without a leader.
@@ -101,6 +103,7 @@ pub async fn run(app: &App, command: ClusterCommand) -> Result<()> {
     match command {
         // It has already run, because it does not need a master.
         ClusterCommand::Create(_) => Ok(()),
+        ClusterCommand::Upgrade(args) => Box::pin(upgrade::run(app, &args)).await,
         ClusterCommand::Status => status::run(app).await,
         ClusterCommand::JoinToken(args) => join::run(app, args).await,
         ClusterCommand::Secure(args) => secure::run(app, &args).await,

@@ -4,10 +4,10 @@
 //! creates a cluster only if none of them belongs to one. Tokens appear in no command line.
 
 mod addresses;
-mod package;
+pub(super) mod package;
 mod result;
-mod roles;
-mod ssh;
+pub(super) mod roles;
+pub(super) mod ssh;
 
 use std::{fs, net::Ipv4Addr, path::PathBuf, time::Duration};
 
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Prints nothing without Skein. Version 0.7 is the first with `entry-point`.
-/// The lock waits for an `init` or `join` that has outlived an interrupted run.
+/// The lock waits for an installation, `init` or `join` that has outlived an interrupted run.
 const DESCRIBE: &str = r#"command -v skein >/dev/null && [ -d /etc/skein ] || exit 0
 skein cluster entry-point --help >/dev/null 2>&1 || { echo "install version 0.7 or later over $(skein --version)" >&2; exit 1; }
 flock /etc/skein skein cluster create --describe"#;
@@ -244,7 +244,7 @@ pub(super) fn unreachable_masters(table: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-async fn describe(host: &SshHost<'_>) -> Result<Option<MachineFacts>> {
+pub(super) async fn describe(host: &SshHost<'_>) -> Result<Option<MachineFacts>> {
     let output = host.run("checking the machine", DESCRIBE, &[]).await?;
     (!output.is_empty()).then(|| parse(host, &output)).transpose()
 }
@@ -266,7 +266,7 @@ async fn install(
         return Ok(member);
     }
     if let Some(package) = package {
-        package.install(host).await?;
+        package.install(host, true).await?;
     }
     describe_installed(host).await
 }
@@ -404,7 +404,7 @@ impl<'a> RemoteMaster<'a> {
     }
 }
 
-fn parse<T: DeserializeOwned>(host: &SshHost<'_>, output: &str) -> Result<T> {
+pub(super) fn parse<T: DeserializeOwned>(host: &SshHost<'_>, output: &str) -> Result<T> {
     serde_json::from_str(output).map_err(|error| {
         failed!(
             "{host}: cannot parse the output of skein: {error}\nnext: use the same version here and there"

@@ -56,10 +56,13 @@ pub async fn lock(app: &App, off: bool) -> Result<()> {
 }
 
 pub async fn unlock(app: &App) -> Result<()> {
-    let typed = read_secret_input(app, Path::new("-"), "the unlock key", MAX_KEY_BYTES).await?;
-    let unlock_key = String::from_utf8_lossy(&typed).trim().to_owned();
-    app.api.unlock_master(unlock_key).await?;
+    app.api.unlock_master(read_unlock_key(app).await?).await?;
     app.report("the master is unlocked and is starting\n")
+}
+
+pub async fn read_unlock_key(app: &App) -> Result<String> {
+    let typed = read_secret_input(app, Path::new("-"), "the unlock key", MAX_KEY_BYTES).await?;
+    Ok(String::from_utf8_lossy(&typed).trim().to_owned())
 }
 
 #[cfg(test)]

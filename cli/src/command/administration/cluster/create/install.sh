@@ -1,11 +1,8 @@
-# Installs the package on standard input, and Docker if it is missing. Arguments: the package's kind, and its size in bytes.
+# Installs the package that receive.sh has stored, and Docker if it is missing and the third argument is true.
 
-work=$(mktemp -d /var/tmp/skein.XXXXXX)
-trap 'rm -rf "$work"' EXIT
-cd "$work"
-cat >"skein.$1"
-# A lost connection looks like the end of the input.
-[ "$(wc -c <"skein.$1")" = "$2" ]
+adds_docker=$3
+# This script outlives a lost connection, and the next run must wait for it.
+[ ! -d /etc/skein ] || { exec 9</etc/skein && flock --wait 900 9; }
 
 # A new server runs apt by itself during its first minutes. Apt's own timeout covers only one of its locks.
 patiently() {
@@ -21,15 +18,19 @@ patiently() {
     done
 }
 
-has_docker() { PATH=$PATH:/usr/sbin command -v dockerd >/dev/null; }
+needs_docker() { $adds_docker && ! PATH=$PATH:/usr/sbin command -v dockerd >/dev/null; }
 
 # Docker is named, because apt does not add the recommendations of a package that is already installed.
 apt_install() {
     export DEBIAN_FRONTEND=noninteractive
     # A new machine has no package lists, and a power loss leaves dpkg unfinished. Only the last result counts.
     patiently apt-get update
-    patiently dpkg --configure --pending
-    has_docker || for name in docker.io docker-buildx; do
+    patiently dpkg --force-confold --configure --pending
+    # Apt cannot replace a half-unpacked package with an earlier one.
+    if dpkg-query --status skein 2>/dev/null | grep -q '^Status:.*reinstreq'; then
+        patiently dpkg --force-confold --install skein.deb
+    fi
+    ! needs_docker || for name in docker.io docker-buildx; do
         if apt-cache show $name 2>/dev/null | grep -q ^Filename:; then set -- "$@" $name; fi
     done
     patiently apt-get install --yes --no-remove --install-recommends -o DPkg::Options::=--force-confold "$@"
@@ -37,11 +38,11 @@ apt_install() {
 
 # The output goes to a file, so that a lost connection does not kill the package manager.
 case "$1" in
-deb) apt_install --reinstall ./skein.deb ;;
-rpm) dnf install --assumeyes ./skein.rpm ;;
+deb) apt_install --reinstall --allow-downgrades ./skein.deb ;;
+rpm) dnf "$(rpm --quiet -q "$(rpm -qp skein.rpm)" && echo re)install" --assumeyes ./skein.rpm ;;
 tar.gz)
     # If this fails, the checks of the machine say what is missing.
-    if ! has_docker && command -v apt-get; then apt_install nftables; fi
+    if needs_docker && command -v apt-get; then apt_install nftables; fi
     tar -xzf skein.tar.gz && sh skein-*/install.sh
     ;;
 esac 3>&2 >log 2>&1 || {

@@ -24,7 +24,7 @@ pub struct PackageFile {
 
 impl PackageFile {
     pub fn open(path: &Path) -> Result<Self> {
-        Self::read(path).map_err(|error| usage!("--package {}: {error}", path.display()))
+        Self::read(path).map_err(|error| usage!("{}: {error}", path.display()))
     }
 
     fn read(path: &Path) -> io::Result<Self> {
@@ -40,12 +40,18 @@ impl PackageFile {
         Ok(Self { kind, path: copy.path().to_owned(), _copy: Some(copy) })
     }
 
-    pub async fn install(&self, host: &SshHost<'_>) -> Result<()> {
+    pub async fn install(&self, host: &SshHost<'_>, adds_docker: bool) -> Result<()> {
+        let script = include_str!("install.sh");
+        self.send(host, "installing the package", script, &adds_docker.to_string()).await.map(drop)
+    }
+
+    /// Runs a script next to a temporary copy of the package. Its arguments are the kind, the size and `argument`.
+    pub async fn send(&self, host: &SshHost<'_>, step: &str, script: &str, argument: &str) -> Result<String> {
         let unreadable = |error| failed!("cannot read {}: {error}", self.path.display());
         let file = tokio::fs::File::open(&self.path).await.map_err(unreadable)?;
-        let (step, bytes) =
-            ("installing the package", file.metadata().await.map_err(unreadable)?.len().to_string());
+        let bytes = file.metadata().await.map_err(unreadable)?.len().to_string();
         host.progress(step);
-        host.run_with_input(step, include_str!("install.sh"), &[self.kind, &bytes], file).await.map(drop)
+        let script = [include_str!("receive.sh"), script].concat();
+        host.run_with_input(step, &script, &[self.kind, &bytes, argument], file).await
     }
 }
