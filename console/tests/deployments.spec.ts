@@ -27,8 +27,8 @@ test('a Compose file is checked by line, planned, applied and pruned', async ({ 
   await expect(page.getByText(/8180.*shop/)).toBeVisible();
   await expect(button(page, 'Apply')).toBeHidden();
 
-  await editor.fill(`${web}    pull_policy: daily`);
-  await expect(region(page, 'Findings')).toContainText(/Warning services.web.pull_policy.*Line 5/s);
+  await editor.fill(`${web}    restart: always\n    deploy: { restart_policy: { condition: on-failure } }`);
+  await expect(region(page, 'Findings')).toContainText(/Warning services.web.restart.*Line 5/s);
 
   const files = 'configs: { motd: { file: ./motd } }\nsecrets: { key: { file: ./blog.key } }';
   const compose = `${web}  old: { image: 'skein-sample:v1', configs: [motd], secrets: [key] }\n${files}`;

@@ -1,4 +1,4 @@
-<!-- @component Images that services run, and images that the cluster stores. -->
+<!-- @component Images that services run, their updates, and images that the cluster stores. -->
 <script lang="ts">
   import { type Image, ImageService } from '$proto/image_pb';
   import { cluster } from '../api/cluster.svelte';
@@ -10,6 +10,7 @@
   import Filter from '../ui/Filter.svelte';
   import Heading from '../ui/Heading.svelte';
   import Table from '../ui/Table.svelte';
+  import ImageUpdates from './ImageUpdates.svelte';
 
   const pushed = query(ImageService.method.listImages, () => ({ pageSize: 1000 }));
   const used = $derived([
@@ -55,6 +56,7 @@
     },
   ]}
 />
+<ImageUpdates />
 <Table
   title="Pushed images"
   source={pushed}

@@ -60,7 +60,7 @@ export const SCREENS: Screen[] = [
   },
   { path: 'networks', title: 'Networks', icon: 'network', key: 'w', component: 'Networks' },
   { path: 'volumes', title: 'Volumes', icon: 'volume', key: 'v', component: 'Volumes', contents: 'Backups' },
-  { path: 'images', title: 'Images', icon: 'image', key: 'e', component: 'Images' },
+  { path: 'images', title: 'Images', icon: 'image', key: 'e', component: 'Images', contents: 'Updates' },
   { path: 'configs', title: 'Configs and secrets', icon: 'file', key: 'c', component: 'Configs' },
   { path: 'nodes', title: 'Nodes', icon: 'node', key: 'n', component: 'Nodes', contents: 'Pools', group: 'Cluster' },
   {
