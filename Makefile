@@ -131,7 +131,7 @@ test-all-system: setup build-checked ## Run `make test-system` with its slow rep
 	$(SLOW_TESTS) -E 'not test(::slow)' $(ARGS)
 
 test-all-slow: setup build-checked ## Run the slow system tests (ARGS='--partition hash:1/4' for a part)
-	@for step in current-docker servers databases wordpress django gitea failover firewalls compose traefik clients clouds bind docker-package; do tests/setup.sh $$step; done
+	@for step in current-docker servers databases wordpress django gitea updates failover firewalls compose traefik clients clouds bind docker-package; do tests/setup.sh $$step; done
 	$(SLOW_TESTS) -E 'test(::slow) - $(PACKAGE_TESTS) - $(SOURCE_TESTS) - $(DRBD_TESTS)' $(ARGS)
 
 test-all-docker: setup build ## Run the end-to-end tests on the current Docker

@@ -15,6 +15,7 @@
 #   tests/setup.sh wordpress    the image skein-wordpress:v1 for test machines: Debian's WordPress and MariaDB
 #   tests/setup.sh django       the image skein-django:v1 for test machines: Debian's Django, Celery, PostgreSQL and Redis
 #   tests/setup.sh gitea        Gitea from conda-forge, and the image skein-gitea:v1 with Debian's Git, PostgreSQL and nginx
+#   tests/setup.sh updates      the same, an earlier Gitea, and the image skein-postgres:17 with conda-forge's PostgreSQL
 #   tests/setup.sh failover     the image of examples/postgres-ha, and the packages of HAProxy and keepalived, for test machines
 #   tests/setup.sh current-docker  Docker and containerd of Debian unstable for test machines, unpacked under
 #                               $CARGO_TARGET_DIR/tools
@@ -501,6 +502,30 @@ ensure_gitea() {
     install_from_conda "$folder" gitea=1.25
 }
 
+# The releases that the tests of image updates move a tag between.
+ensure_updates() {
+    local tools name=skein-postgres:17 start="$root/tests/postgres/start.sh" digest server
+    tools="$(target_folder)/tools"
+    server="$tools/postgres-17"
+    ensure_registry; ensure_busybox; ensure_postgres; ensure_gitea
+    have micromamba || die "please install micromamba, which installs Gitea 1.25.4 and PostgreSQL 17"
+    [ -x "$tools/previous-gitea/bin/gitea" ] || install_from_conda "$tools/previous-gitea" --no-deps gitea=1.25.4
+    [ -x "$server/bin/postgres" ] || install_from_conda "$server" postgresql=17
+    digest="$(sha256sum <"$start" | cut -c1-16)"
+    if [ "$(image_digest "$name")" != "$digest" ]; then
+        say "making the image $name"
+        [ -e "$tools/postgres" ] || unpack_postgres "$tools/postgres"
+        cp "$start" "$tools/postgres/start.sh"
+        # The server keeps its path, because its time zones are found only there.
+        tar --owner=999 --group=999 --numeric-owner --exclude={./usr/lib/postgresql,'*.a',include,doc,man,terminfo} -c \
+            -C "$tools/postgres" . -C / "${server#/}" | docker import \
+            --change 'ENTRYPOINT ["/bin/sh", "/start.sh"]' --change 'USER postgres' \
+            --change "ENV PATH=$server/bin:/usr/bin" --change 'ENV PGDATA=/var/lib/postgresql/data' \
+            --change "LABEL io.skein.digest=$digest" - "$name" >/dev/null || die "cannot make the image $name"
+    fi
+    save_images postgres-17 "$digest" "$name"
+}
+
 # ensure_debian_image NAME PACKAGES: the image skein-NAME:v1.
 ensure_debian_image() {
     local name="skein-$1:v1" packages="$2" digest mirror
@@ -891,6 +916,7 @@ case "${1:-all}" in
     wordpress) ensure_wordpress ;;
     django) ensure_django ;;
     gitea) ensure_gitea ;;
+    updates) ensure_updates ;;
     failover) ensure_failover ;;
     current-docker) ensure_current_docker ;;
     firewalls) ensure_firewalls ;;
@@ -907,5 +933,5 @@ case "${1:-all}" in
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
     xfs) ensure_command mkfs.xfs xfsprogs ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|traefik|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|bind|docker-package|guest|replication|clouds|packaging|macos|actionlint|schema|fuzz|rivals|xfs]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|traefik|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|updates|failover|current-docker|firewalls|sshd|bind|docker-package|guest|replication|clouds|packaging|macos|actionlint|schema|fuzz|rivals|xfs]" >&2; exit 64 ;;
 esac
