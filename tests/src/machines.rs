@@ -12,6 +12,7 @@ pub mod guest;
 mod machine;
 pub mod manual;
 mod namespace;
+pub mod ssh;
 mod switch;
 mod unit;
 pub mod wall_clock;

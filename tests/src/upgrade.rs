@@ -1,5 +1,5 @@
-//! Upgrades a cluster from an earlier version to this build, back, and up again. Clients send requests to a published port
-//! and write to the masters all the time.
+//! Upgrades a cluster from an earlier version to this build and back, one process at a time. Clients send requests to
+//! a published port and write to the masters all the time. See `packages` for `skein cluster upgrade`.
 //!
 //! Invariant: the report lists every container that was touched, every lost write, and every failed request except
 //! those that the manual allows: a node's published ports refuse connections while its agent is stopped.
@@ -7,6 +7,7 @@
 
 mod home;
 pub mod network_switch;
+pub mod packages;
 pub mod project;
 mod without_balancer;
 
@@ -20,7 +21,7 @@ use anyhow::{Context as _, Result};
 use skein_proto::v1::{self, operation_service_client::OperationServiceClient};
 
 use crate::{
-    client::{reason, writer::BackgroundWriter},
+    client::{RetryingClient, reason, writer::BackgroundWriter},
     deployment::{Deployment, DeploymentSetup, EARLIER_BINARIES},
     http,
     machines::{BINARIES, SystemdUnit, docker::InspectedContainer},
@@ -116,15 +117,6 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
     for index in 0..masters {
         upgrade.master("back", index, EARLIER_BINARIES).await?;
     }
-    // This time as the package does it on machines with a master and an agent.
-    for index in 0..masters {
-        upgrade.cluster.masters[index].set("upgrade-delay", UPGRADE_DELAY)?;
-        upgrade.master("up again", index, BINARIES).await?;
-        upgrade.agent("up again", index, BINARIES).await?;
-    }
-    upgrade.level_rises().await?;
-    upgrade.use_new_feature(0).await.context("a new feature after the upgrade")?;
-
     upgrade.finish(writer).await
 }
 
@@ -191,16 +183,6 @@ impl UpgradeRun {
         .await
     }
 
-    /// Makes a call that requires the latest feature level.
-    async fn use_new_feature(&self, master: usize) -> Result<(), tonic::Status> {
-        let request = v1::RetireNodeRequest { node: "missing".to_owned(), ..Default::default() };
-        match OperationServiceClient::new(self.cluster.client.master(master)).retire_node(request).await {
-            // The masters look for the node only once the level allows the call.
-            Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
-            response => response.map(drop),
-        }
-    }
-
     /// Checks that an upgraded master rejects a new feature, and reports what the upgrade is waiting for.
     async fn refuses(&self, index: usize) -> Result<()> {
         let expected = match self.cluster.masters.get(index + 1) {
@@ -214,21 +196,11 @@ impl UpgradeRun {
             None => "can still be downgraded to the previous version".to_owned(),
         };
         wait::until("a function that not all masters know is refused", LIMIT, async || {
-            let answer = self.use_new_feature(index).await;
+            let answer = use_new_feature(&self.cluster.client, index).await;
             let refused = answer.err().ok_or("it was accepted")?;
             let is_expected = reason(&refused).as_deref() == Some("UPGRADE_INCOMPLETE")
                 && refused.message().ends_with(&expected);
             wait::expect(is_expected, || refused.to_string())
-        })
-        .await
-    }
-
-    async fn level_rises(&self) -> Result<()> {
-        let client = &self.cluster.client;
-        wait::until("the cluster uses its new functions", LIMIT, async || {
-            let status = client.status(0).await.map_err(|status| status.to_string())?;
-            let has_risen = status.level == status.supported_level && status.upgrade_waits_for.is_empty();
-            wait::expect(has_risen, || status.upgrade_waits_for.clone())
         })
         .await
     }
@@ -285,6 +257,25 @@ impl UpgradeRun {
         }
         Ok(self.report)
     }
+}
+
+/// Makes a call that requires the latest feature level.
+async fn use_new_feature(client: &RetryingClient, master: usize) -> Result<(), tonic::Status> {
+    let request = v1::RetireNodeRequest { node: "missing".to_owned(), ..Default::default() };
+    match OperationServiceClient::new(client.master(master)).retire_node(request).await {
+        // The masters look for the node only once the level allows the call.
+        Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
+        response => response.map(drop),
+    }
+}
+
+async fn level_rises(client: &RetryingClient) -> Result<()> {
+    wait::until("the cluster has enabled its new features", LIMIT, async || {
+        let status = client.status(0).await.map_err(|status| status.to_string())?;
+        let has_risen = status.level == status.supported_level && status.upgrade_waits_for.is_empty();
+        wait::expect(has_risen, || status.upgrade_waits_for.clone())
+    })
+    .await
 }
 
 /// Stops a unit and starts it with the binary in this directory of its machine. Returns the name of this step.

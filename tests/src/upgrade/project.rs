@@ -7,7 +7,7 @@ use std::{path::Path, time::Instant};
 
 use anyhow::{Result, ensure};
 
-use super::{LIMIT, PORT, REPLICAS, UPGRADE_DELAY, UpgradeReport, UpgradeRun, WEB, home};
+use super::{LIMIT, PORT, REPLICAS, UPGRADE_DELAY, UpgradeReport, UpgradeRun, WEB, home, level_rises};
 use crate::{
     deployment::{Deployment, DeploymentSetup, EARLIER_BINARIES},
     machines::BINARIES,
@@ -69,7 +69,7 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
             upgrade.agent("up", index, BINARIES).await?;
         }
     }
-    upgrade.level_rises().await?;
+    level_rises(&upgrade.cluster.client).await?;
     check_data(&upgrade.cluster, "first", &mut rows).await?;
     let migrations = compose(&upgrade.cluster, EARLIER_BINARIES, "exec -T db cat /named/migrations").await?;
     ensure!(migrations == "ran\n", "the upgrade has repeated the migration: {migrations:?}");
