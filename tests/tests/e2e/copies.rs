@@ -17,7 +17,7 @@ const SHORT: Duration = Duration::from_mins(5);
 const LONG: Duration = Duration::from_mins(17);
 
 /// Starts one node with these images. Only the tests take backups after the first ones.
-async fn start(images: &[&str]) -> Result<(Deployment, Machine)> {
+pub async fn start(images: &[&str]) -> Result<(Deployment, Machine)> {
     let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     let node = cluster.node("n1")?.clone();
     node.import_busybox().await?;
@@ -29,7 +29,7 @@ async fn start(images: &[&str]) -> Result<(Deployment, Machine)> {
 }
 
 /// Runs a script after `checks.sh`. Its output goes to a file, so that a timeout does not lose it.
-async fn run(cluster: &Deployment, limit: Duration, script: &str, arguments: &str) -> Result<()> {
+pub async fn run(cluster: &Deployment, limit: Duration, script: &str, arguments: &str) -> Result<()> {
     let node = cluster.node("n1")?;
     node.write("script.sh", [include_str!("copies/checks.sh"), script, "finish\n"].concat())?;
     let result = node.output_within(limit, &format!("bash script.sh {arguments} >script.log 2>&1")).await;

@@ -302,7 +302,7 @@ async fn laptop(cluster: &Deployment) -> Result<Machine> {
     Ok(laptop)
 }
 
-async fn start_registries(cluster: &Deployment) -> Result<()> {
+pub async fn start_registries(cluster: &Deployment) -> Result<()> {
     fs::copy(tools::find("docker-registry", "registry")?, cluster.directory().join("docker-registry"))?;
     for agent in &cluster.agents {
         agent.machine.write("/etc/registry.yaml", REGISTRY)?;

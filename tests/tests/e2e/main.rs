@@ -44,6 +44,7 @@ mod sizing;
 mod stack;
 mod status;
 mod survival;
+mod updates;
 mod volumes;
 
 use std::{env, process::ExitCode};
@@ -239,6 +240,10 @@ fn slow_project_tests() -> Vec<MachineTest> {
         copies::drills_pass_for_django,
         copies::drills_pass_for_gitea_prometheus_and_a_registry,
         copies::drills_pass_for_wordpress,
+        updates::none_of_ten_bad_updates_stays_in_production,
+        updates::ten_good_updates_arrive_without_a_command,
+        updates::a_tag_moves_across_two_releases_of_gitea,
+        updates::a_new_major_version_of_postgres_is_rejected_by_its_rehearsal,
         projects::containers::ports_pass_to_a_run_and_to_another_project,
         projects::containers::docker_run_joins_exactly_one_network,
         projects::containers::a_kept_container_passes_every_guard_after_a_reboot,

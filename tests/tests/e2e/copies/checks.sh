@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The start of each script of copies.rs. A failed check does not end the script, so one run reports all failures.
+# The start of each script of copies.rs and updates.rs. A failed check does not end the script, so one run reports all failures.
 set -Eeuo pipefail
 trap 'echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR
 touch ~/failures
@@ -25,7 +25,8 @@ eventually() {
 
 diagnose() {
     local command
-    for command in 'stack ls' 'instance ls' 'operation ls' 'volume tasks' 'volume ls' 'volume backups'; do
+    for command in 'stack ls' 'instance ls' 'operation ls' 'volume tasks' 'volume ls' 'volume backups' \
+        'image updates -o yaml' events; do
         # shellcheck disable=SC2086
         echo "\$ skein $command" && skein $command || true
     done
