@@ -49,7 +49,7 @@ a_rejected_digest_is_not_tried_again() {
     sleep 4
     prints "^$before\$" attempts
     eventually prints ImageUpdateRejected skein alert ls
-    fails 'is not deployed: the rehearsal failed' skein image update shop
+    fails 'is rejected: the rehearsal failed' skein image update shop
 }
 
 # The check does not see these errors, and the migration has run by the time that traffic shows them.

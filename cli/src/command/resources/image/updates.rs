@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use clap_complete::ArgValueCompleter;
-use skein_common::image::with_tag;
 use skein_output::{operation::unsuccessful, text::printable};
-use skein_proto::v1::ImageUpdateState::{Applied, Paused};
-use skein_proto::v1::{FollowedImage, UpdateImagesRequest};
+use skein_proto::v1::{FollowedImage, ImageUpdateState::Paused, UpdateImagesRequest};
 
 use crate::{app::App, completion, failure::Result, progress::moves};
 
@@ -44,54 +42,43 @@ pub struct UpdateArgs {
 
 pub(super) async fn list(app: &App, ListArgs { stack, check }: ListArgs) -> Result<()> {
     let name = stack.unwrap_or_default();
-    let mut found = app.api.image_updates(&name).await?;
+    let (mut found, mut has_failed) = (app.api.image_updates(&name).await?, false);
     for stack in BTreeSet::from_iter(found.images.iter().filter(|_| check).map(|tag| tag.stack.clone())) {
         let request = UpdateImagesRequest { stack, look_up_only: true, ..Default::default() };
-        app.api.update_images(request).await?;
+        has_failed |= !app.api.update_images(request).await?.warnings.is_empty();
         found = app.api.image_updates(&name).await?;
     }
-    let errors = Vec::from_iter(found.images.iter().filter_map(lookup_error));
-    found.warnings.iter().chain(&errors).for_each(|warning| app.warn(&printable(warning)));
     // A table has a row for each digest.
     let rows = found.images.iter().flat_map(|tag| {
         let count = if app.is_table() && !app.terminal.quiet { tag.updates.len().max(1) } else { 1 };
         (0..count).map(|first| FollowedImage { updates: tag.updates[first..].to_vec(), ..tag.clone() })
     });
     app.print_list(&Vec::from_iter(rows))?;
-    // The table may cut off the commands that a paused update needs.
-    let updates = found.images.iter().flat_map(|tag| &tag.updates);
-    updates.filter(|one| one.state() == Paused).for_each(|one| app.warn(&printable(&one.reason)));
-    if check && !errors.is_empty() { Err(failed!("some tags could not be looked up")) } else { Ok(()) }
+    for FollowedImage { image, error, updates, .. } in found.images {
+        found.warnings.extend((!error.is_empty()).then(|| format!("cannot look up {image}: {error}")));
+        // The table may cut off the commands that a paused update needs.
+        found.warnings.extend(updates.into_iter().filter(|one| one.state() == Paused).map(|one| one.reason));
+    }
+    found.warnings.iter().for_each(|warning| app.warn(&printable(warning)));
+    if has_failed { Err(failed!("some tags could not be looked up")) } else { Ok(()) }
 }
 
 pub(super) async fn update(app: &App, args: UpdateArgs) -> Result<()> {
     let UpdateArgs { stack, image, retry: retry_rejected, skip_rehearsal } = args;
-    let image = image.as_deref().map(with_tag).unwrap_or_default();
+    let (image, next) = (image.unwrap_or_default(), format!("next: skein image updates {stack} -o yaml"));
     let request = UpdateImagesRequest { stack, image, retry_rejected, skip_rehearsal, ..Default::default() };
-    while let Some(operation) = app.api.update_images(request.clone()).await?.operation {
+    let problem = loop {
+        let response = app.api.update_images(request.clone()).await?;
+        let Some(operation) = response.operation else { break response.warnings.join("; ") };
         let operation = moves::wait(app, operation, "the update").await?;
-        if let Some(step) = unsuccessful(&operation).next() {
-            let log = String::from_iter(step.log.iter().map(|line| format!("\n  | {}", printable(line))));
-            return Err(failed!(
-                "the update to {} failed: {}{log}",
-                operation.image,
-                printable(&step.message)
-            ));
+        match unsuccessful(&operation).next() {
+            Some(step) => break format!("the update to {} failed: {}", operation.image, step.message),
+            None => app.print_done(&operation, &format!("{} now runs {}", request.stack, operation.image))?,
         }
-        app.print_done(&operation, &format!("{} now runs {}", operation.target, operation.image))?;
+    };
+    if !problem.is_empty() {
+        return Err(failed!("{}\n{next}", printable(&problem)));
     }
-    let tags = app.api.image_updates(&request.stack).await?.images;
-    let mut tags = tags.iter().filter(|tag| request.image.is_empty() || tag.image == request.image);
-    let problem = tags.find_map(|tag| {
-        let latest = tag.updates.first().filter(|one| one.state() != Applied);
-        lookup_error(tag)
-            .or_else(|| latest.map(|one| format!("{} is not deployed: {}", one.reference, one.reason)))
-    });
-    problem.map_or(Ok(()), |problem| Err(failed!("{}", printable(&problem))))?;
     app.terminal.note(&format!("{} is up to date", request.stack));
     Ok(())
-}
-
-fn lookup_error(tag: &FollowedImage) -> Option<String> {
-    (!tag.error.is_empty()).then(|| format!("cannot look up {}: {}", tag.image, tag.error))
 }
