@@ -18,6 +18,7 @@ mod fencing;
 mod home;
 mod host_access;
 mod image;
+mod image_updates;
 mod job;
 mod labels;
 mod logging;
@@ -66,6 +67,7 @@ pub use self::depends_on::{Dependency, DependencyCondition};
 pub use self::home::HomeTie;
 pub use self::host_access::{HostAccess, HostDevice};
 pub use self::image::image_reference_error;
+pub use self::image_updates::ImageUpdatePolicy;
 pub use self::job::{DEFAULT_BACKOFF_LIMIT, JobPhase, JobPolicy, JobRun, ScheduleState};
 pub use self::labels::{
     BACKUP_LABEL, CONTAINER_NAME_LABEL, ContainerLabels, DATA_GROUP_LABEL, FOREIGN_WRITERS_LABEL,
@@ -193,6 +195,9 @@ pub struct ServiceSpec {
     /// Changing it does not restart instances.
     #[serde(default, skip_serializing_if = "is_default")]
     pub availability: ServiceAvailability,
+    /// `None` = only a user changes the image. Changing it does not restart instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_updates: Option<Box<ImageUpdatePolicy>>,
 }
 
 /// How many instances run, and where.
@@ -565,6 +570,7 @@ impl ServiceSpec {
             data: None,
             sizing: None,
             availability: ServiceAvailability::Standard,
+            image_updates: None,
         }
     }
 
@@ -624,7 +630,7 @@ impl ServiceSpec {
             container, resources, restart, placement, ports, mode, pre_start,
             name: _, labels: _, update: _, rollback: _, disruption: _, job: _, schedule: _, depends_on: _, balance: _,
             routes: _, autoscale: _, aliases: _, monitoring_interval: _, backup: _, networking: _, data: _, sizing: _,
-            availability: _,
+            availability: _, image_updates: _,
         } = self;
         *container == other.container
             && *resources == other.resources

@@ -20,6 +20,7 @@ mod room;
 mod shared_pause;
 pub mod start_checks;
 mod step;
+mod updates;
 mod upload;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

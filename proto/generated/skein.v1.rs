@@ -23534,7 +23534,7 @@ pub struct Operation {
     /// Unique in the cluster. Empty in a preview.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// back-up-stack, restore-stack, restore-node, move-data, move-for-reboot, drain-node or retire-node.
+    /// back-up-stack, restore-stack, restore-node, move-data, move-for-reboot, drain-node, retire-node or update-image.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Name of the node, or of the stack or service that moves.
@@ -23915,7 +23915,8 @@ pub struct UpdateImagesResponse {
     /// The operation, or its preview. Unset with look_up_only, or if there is nothing to update.
     #[prost(message, optional, tag = "1")]
     pub operation: ::core::option::Option<Operation>,
-    /// One message for each lookup that has failed.
+    /// One message for each lookup that has failed. If there is nothing to update, also one for each digest that is
+    /// rejected, paused or being updated.
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

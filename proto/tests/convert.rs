@@ -484,6 +484,9 @@ prop_compose! {
             })),
             monitoring_interval: replicas.map(|replicas| Duration::from_secs(1 + u64::from(replicas % 30))),
             backup: replicas.filter(|replicas| *replicas > 0).map(|_| Box::new(backup())),
+            image_updates: replicas.map(|replicas| Box::new(skein_common::service::ImageUpdatePolicy {
+                is_automatic: true, schedule: "0 3 * * *".to_owned(), time_zone: "Europe/Berlin".to_owned(), min_age: Duration::from_secs(u64::from(replicas % 2)),
+            })),
             availability: if replicas.is_none() { ServiceAvailability::High } else { ServiceAvailability::Standard },
         }
     }

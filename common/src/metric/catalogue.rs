@@ -191,6 +191,7 @@ pub const MASTERS: &[MetricDefinition] = &[
     gauge("skein_service_volume_frozen", Truth, SERVICE, "1 = writes to the replicated volumes are waiting for the standby or the masters."),
     gauge("skein_service_volume_used_ratio", Ratio, SERVICE, "The used share of the replicated volumes' space or inodes, whichever is higher."),
     gauge("skein_service_volume_sync_ratio", Ratio, SERVICE, "The progress of copying or comparing the replicated volumes, while either runs."),
+    gauge("skein_image_update", Truth, "stack, image, state", "1 = the state of the update to a followed tag's digest: available (only reported), waiting, postponed, updating, applied, rejected or paused."),
     gauge("skein_stack_drill_failed", Truth, "stack", "1 = the last restore drill failed."),
     gauge("skein_stack_drill_restore_seconds", Seconds, "stack", "Time that the last restore drill needed to restore and start its copy. Absent if the drill failed."),
     gauge("skein_stack_drill_timestamp_seconds", Seconds, "stack", "When the last restore drill finished, as Unix time."),

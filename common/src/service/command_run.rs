@@ -195,6 +195,7 @@ fn job_of(service: &ServiceSpec) -> ServiceSpec {
         schedule: None,
         autoscale: None,
         backup: None,
+        image_updates: None,
         ..service
     }
 }

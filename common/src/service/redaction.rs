@@ -31,7 +31,7 @@ impl ServiceSpec {
             labels, container, pre_start, balance, routes, autoscale, backup,
             name: _, mode: _, resources: _, restart: _, placement: _, ports: _, update: _, rollback: _, disruption: _,
             job: _, schedule: _, depends_on: _, aliases: _, networking: _, monitoring_interval: _, data: _, sizing: _,
-            availability: _,
+            availability: _, image_updates: _,
         } = self;
         let mut values = container_values(container);
         values.extend(label_values(labels));

@@ -44,6 +44,9 @@ pub struct Rollout {
     /// `None` = not judged. An automatic rollback keeps the judgment that has caused it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Box<TrafficJudgment>>,
+    /// It brings the image of an update, which may migrate data without a user's knowledge. A failure only pauses it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_update: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -98,6 +101,7 @@ impl Rollout {
             unfinished_since: None,
             rolled_back_because: None,
             traffic: None,
+            is_update: false,
         }
     }
 

@@ -85,7 +85,7 @@ pub const TOP: KeyTable = &[
     ("x-skein", Read),
 ];
 /// Keys of the top-level `x-skein`.
-pub const TOP_EXTENSION: KeyTable = &[("availability", Read)];
+pub const TOP_EXTENSION: KeyTable = &[("availability", Read), ("updates", Read)];
 
 pub const SERVICE: KeyTable = &[
     ("annotations", Inert),
@@ -272,7 +272,9 @@ pub const EXTENSION: KeyTable = &[
     ("spread", Read),
     ("strategy", Read),
     ("tolerations", Read),
+    ("updates", Read),
 ];
+pub const UPDATES: KeyTable = &[("min_age", Read), ("mode", Read), ("schedule", Read), ("time_zone", Read)];
 pub const DATA: KeyTable = &[("disposable", Read), ("failover_after", Read), ("shared", Read)];
 pub const SIZING: KeyTable = &[("auto", Read), ("max", Read), ("min", Read)];
 pub const SIZE: KeyTable = &[("cpus", Read), ("memory", Read)];

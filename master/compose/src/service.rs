@@ -29,8 +29,9 @@ use std::collections::BTreeSet;
 use skein_common::{
     FieldViolation, placeholder,
     service::{
-        ContainerSpec, DEFAULT_STOP_GRACE, HealthTest, Healthcheck, MountKind, MountOptions,
-        REPLICA_PORTS_LABEL, RestartCondition, ServiceAvailability, ServiceSpec, image_reference_error,
+        ContainerSpec, DEFAULT_STOP_GRACE, HealthTest, Healthcheck, ImageUpdatePolicy, MountKind,
+        MountOptions, REPLICA_PORTS_LABEL, RestartCondition, ServiceAvailability, ServiceSpec,
+        image_reference_error,
     },
 };
 
@@ -56,6 +57,7 @@ pub struct StackContext<'a> {
     pub configs: &'a ConfigsAndSecrets,
     pub networks: &'a DeclaredNetworks,
     pub availability: ServiceAvailability,
+    pub updates: Option<ImageUpdatePolicy>,
 }
 
 /// Keys that have a reader of their own, and the fields of the container spec that they set.
@@ -118,6 +120,8 @@ pub fn read(
             routes::read(&routes, &mut spec, around.configs, &mut origins, report);
         }
     }
+    spec.image_updates =
+        extension::updates::of_service(&section, around.updates.as_ref(), report).map(Box::new);
     volumes::request_replication(&mut spec, around.volumes);
     ports::limit_to_loopback(&loopback, &mut spec);
     spec.labels.extend(

@@ -228,6 +228,9 @@ pub(crate) const fn file_context<'a>(
     }
 }
 
+const AVAILABILITY: &[(&str, ServiceAvailability)] =
+    &[("standard", ServiceAvailability::Standard), ("high", ServiceAvailability::High)];
+
 fn read_into(
     input: &ComposeInput<'_>,
     document: YamlNode,
@@ -257,6 +260,7 @@ fn read_into(
     let sections = services.all().filter(|(key, _)| !key.starts_with("x-"));
     let sections = sections.filter_map(|(key, field)| Some((key, field.map()?))).collect();
     let relations = Relations { stack: &name, sections, is_project: variables.is_project };
+    let extension = section.get("x-skein").and_then(|field| field.section(keys::TOP_EXTENSION, report));
     let around = service::StackContext {
         stack: &name,
         services: &services.all().map(|(key, _)| key.to_owned()).collect(),
@@ -264,10 +268,11 @@ fn read_into(
         volumes: &volumes,
         configs: &configs,
         networks: &networks,
-        availability: section
-            .get("x-skein")
-            .and_then(|field| availability(&field, report))
+        availability: extension
+            .as_ref()
+            .and_then(|top| top.choice("availability", AVAILABILITY, report))
             .unwrap_or_default(),
+        updates: extension.and_then(|top| service::extension::updates::read(&top.get("updates")?, report)),
     };
     let mut services: Vec<StackService> = services
         .all()
@@ -306,11 +311,6 @@ fn read_into(
         inactive: inactive.keys().cloned().collect(),
         ..Stack::default()
     })
-}
-
-fn availability(extension: &Field<'_>, report: &mut DiagnosticReport) -> Option<ServiceAvailability> {
-    let choices = [("standard", ServiceAvailability::Standard), ("high", ServiceAvailability::High)];
-    extension.section(keys::TOP_EXTENSION, report)?.get("availability")?.choice(&choices, report)
 }
 
 pub(crate) fn stack_name(

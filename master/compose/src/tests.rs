@@ -25,6 +25,7 @@ mod settings;
 mod shares;
 mod stored_files;
 mod swarm;
+mod updates;
 
 use std::{collections::BTreeMap, io, path::Path, time::Duration};
 

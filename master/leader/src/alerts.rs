@@ -93,7 +93,7 @@ impl Controller for Alerts {
                 state.seal(state.stack_of_alert(&step.labels)).is_none()
                     || alerts.alert(&step.labels).is_some()
             });
-            alerting::add_drill_logs(state, &mut steps);
+            alerting::add_causes(state, &mut steps);
             // Annotations may be long, and a large outage fires thousands of alerts together.
             let batches = by_size(steps, BATCH_BYTES, weight).into_iter();
             output.commands.extend(

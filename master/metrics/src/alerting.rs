@@ -6,8 +6,8 @@
 //! Results are plain values. See `skein-master-leader` for how they are proposed, and `notify` in the `master` crate
 //! for their delivery.
 
+mod causes;
 mod default_rules;
-mod drill_logs;
 mod evaluation;
 mod inventory;
 mod notifications;
@@ -20,8 +20,8 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use self::{
+    causes::add_causes,
     default_rules::default_rules,
-    drill_logs::add_drill_logs,
     evaluation::{EvaluationResult, RecordingSince, RuleProblem, evaluate_rules},
     notifications::{
         ALERTMANAGER_FORGETS, ALERTMANAGER_REPEAT, DueNotification, NotificationAlert, due_notifications,

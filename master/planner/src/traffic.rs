@@ -244,7 +244,7 @@ fn allows_late_rollback(state: &ClusterState, service: &Service, rollout: &Rollo
     let mut volumes = state.instances_of(service.id).flat_map(|one| &one.observed.volumes);
     let stack = state.services_of_stack(spec.stack());
     let mut with_runs = stack.flat_map(|one| state.runs_of(one.id).chain([one]));
-    spec.update.failure_action == FailureAction::Rollback
+    service.failure_action() == FailureAction::Rollback
         // Otherwise a user who may not run the previous version could request it through the failure action.
         && service.user_revision <= rollout.since
         && spec.pre_start.is_empty()

@@ -32,6 +32,7 @@ pub mod stack_restore;
 mod stopping;
 #[cfg(test)]
 mod tests;
+pub mod updates;
 pub mod upload;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -111,6 +112,7 @@ impl VolumePlanner {
             .or_else(|| self.cancel_needless_moves())
             .or_else(|| self.submit(id, VolumeWork::Replicate, self.due_replication()?).ok())
             .or_else(|| active.into_iter().find_map(|task| self.advance(task)))
+            .or_else(|| self.follow_updates())
             .or_else(|| self.advance_operations(id))
             .or_else(|| self.expire_copy())
             .or_else(|| self.restore_pause())

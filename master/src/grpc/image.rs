@@ -134,6 +134,15 @@ impl ImageService for Api {
         Ok(Response::new(ListImagesResponse { images: page.items, next_page_token: page.next_token }))
     }
 
+    async fn list_image_updates(
+        &self,
+        request: Call<v1::ListImageUpdatesRequest>,
+    ) -> RpcResult<v1::ListImageUpdatesResponse> {
+        let leader = on_leader!(self, ImageServiceClient::list_image_updates(&request));
+        self.linearizable_state().await?;
+        Ok(Response::new(super::volume::list_updates(&leader.volumes.planner(), &request.get_ref().stack)))
+    }
+
     async fn delete_image(&self, request: Call<DeleteImageRequest>) -> RpcResult<DeleteImageResponse> {
         let DeleteImageRequest { reference, request_id, validate_only } = request.into_inner();
         let mut checks = RequestValidator::default();

@@ -28,8 +28,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-pub(super) use self::list::drill_status;
 use self::replica::{authorize_replicas, replica, resolve_target};
+pub(super) use self::{list::drill_status, operations::updates::list_updates};
 use super::{
     Api, Call, RpcResult,
     request::{

@@ -27,12 +27,11 @@ const SLOW_TICK: Duration = Duration::from_secs(5);
 const CONCURRENT_NODES: usize = 64;
 
 impl LeaderVolumes {
-    /// Plans a copy for which the nodes have room, and starts it unless the caller wants a preview.
-    pub async fn copy_stack(
-        self: &Arc<Self>,
+    /// Plans a copy for which the nodes have room.
+    pub(super) async fn survey_copy(
+        &self,
         request: &CopyRequest,
-        is_preview: bool,
-    ) -> Result<CopyPlan, VolumeError> {
+    ) -> Result<(CopySurvey, CopyPlan), VolumeError> {
         // Before a new backup, the earlier ones only tell the size.
         let listed = self.list("", None, None).await;
         let listed = if request.takes_backup() { listed.unwrap_or_default() } else { listed? };
@@ -43,12 +42,22 @@ impl LeaderVolumes {
             ..CopySurvey::default()
         };
         // Each round excludes another node, until the plan fails.
-        let mut plan = loop {
+        let plan = loop {
             let plan = self.planner().plan_copy(request, &survey).map_err(VolumeError::Rejected)?;
             let Some((node, reason)) = Box::pin(self.full_node(&plan, &listed)).await else { break plan };
             survey.full.insert(node, reason);
         };
         Box::pin(self.check_no_volumes(&plan)).await?;
+        Ok((survey, plan))
+    }
+
+    /// Starts the copy, unless the caller wants a preview.
+    pub async fn copy_stack(
+        self: &Arc<Self>,
+        request: &CopyRequest,
+        is_preview: bool,
+    ) -> Result<CopyPlan, VolumeError> {
+        let (survey, mut plan) = self.survey_copy(request).await?;
         if !is_preview {
             let decision = self.decide(|planner| {
                 // A retry may have started it in the meantime.
@@ -120,12 +129,15 @@ impl LeaderVolumes {
     }
 
     /// The loops repeat a decision that was not committed.
-    async fn try_to_decide(
+    pub(super) async fn try_to_decide(
         self: &Arc<Self>,
         decide: impl FnOnce(&VolumePlanner) -> Option<Transition> + Send,
     ) {
         if let Err(error) = self.decide(|planner| Ok(decide(planner))).await {
-            tracing::info!(error = &error as &dyn Error, "cannot advance a sealed copy; retrying");
+            tracing::info!(
+                error = &error as &dyn Error,
+                "cannot advance a sealed copy or an update; retrying"
+            );
         }
     }
 

@@ -89,7 +89,15 @@ impl LeaderVolumes {
             futures_util::future::join(Box::pin(self.save_first_writes()), Box::pin(self.upload_changes()));
         let targets =
             futures_util::future::join(Box::pin(self.watch_restore_targets()), Box::pin(self.tend_copies()));
-        stop.run_until_cancelled(futures_util::future::join4(driving, upkeep, first_writes, targets)).await;
+        let updates = Box::pin(self.tend_updates());
+        stop.run_until_cancelled(futures_util::future::join5(
+            driving,
+            upkeep,
+            first_writes,
+            targets,
+            updates,
+        ))
+        .await;
     }
 
     /// The current input for decisions.

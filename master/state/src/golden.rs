@@ -13,6 +13,7 @@ mod data_locations;
 mod deployments;
 mod events;
 mod every_kind;
+mod image_updates;
 mod images;
 mod lifecycle;
 mod maintenance;

@@ -3,5 +3,6 @@
 pub mod command_runs;
 pub mod deployments;
 pub mod handovers;
+pub mod image_updates;
 pub mod images;
 pub mod lifecycle;

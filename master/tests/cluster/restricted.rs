@@ -33,7 +33,7 @@ const WITHOUT_TRACES: &str = "
 const ONLY_REJECTED: &str = "
     CreateService CreateConfig DeleteConfig DeleteSecret DeleteImage PushImage RollBackStack ControlRollout Exec
     ListInstanceEvents ListDecisions AutoscaleService/Explain RestoreVolumeBackup ReleaseVolumes StartStack
-    CloneStack LocateProject";
+    CloneStack LocateProject UpdateImages";
 
 fn is_in(list: &str, name: &str) -> bool {
     list.split_whitespace().any(|one| name == one || name.ends_with(&format!("/{one}")))

@@ -16,9 +16,9 @@ use skein_common::{
     Resources, Violations,
     service::{
         ContainerOptions, ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DataPolicy, DisruptionBudget,
-        HealthTest, Healthcheck, HostAccess, LoggingConfig, Mount, MountKind, PortPublishing, PortSpec,
-        Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy, ServiceAvailability,
-        ServiceMode, ServiceSpec, SizingPolicy, VolumeReplication,
+        HealthTest, Healthcheck, HostAccess, ImageUpdatePolicy, LoggingConfig, Mount, MountKind,
+        PortPublishing, PortSpec, Protocol, PullPolicy, ResourceRequirements, RestartCondition,
+        RestartPolicy, ServiceAvailability, ServiceMode, ServiceSpec, SizingPolicy, VolumeReplication,
     },
 };
 
@@ -81,6 +81,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             sizing: wire.sizing.map(|wire| Box::new(SizingPolicy::from(*wire))),
             data: wire.data.map(|wire| Box::new(data_policy(&mut reader, wire))),
             backup: wire.backup.map(|wire| Box::new(backup_policy(&mut reader, *wire))),
+            image_updates: wire.image_updates.map(|wire| Box::new(image_updates(&mut reader, *wire))),
             availability,
         };
         if let Some(autoscale) = &spec.autoscale {
@@ -100,6 +101,19 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
         }
         found.into_result(spec)
     }
+}
+
+outgoing!(ImageUpdatePolicy => v1::ImageUpdatePolicy { is_automatic as automatic, schedule, time_zone, min_age });
+
+fn image_updates(reader: &mut FieldReader<'_>, wire: v1::ImageUpdatePolicy) -> ImageUpdatePolicy {
+    let v1::ImageUpdatePolicy { automatic: is_automatic, schedule, time_zone, min_age } = wire;
+    let min_age =
+        reader.duration("spec.image_updates.min_age", min_age).unwrap_or(ImageUpdatePolicy::DEFAULT_MIN_AGE);
+    let policy = ImageUpdatePolicy { is_automatic, schedule, time_zone, min_age };
+    if let Some(Err(error)) = policy.calendar() {
+        reader.found.add("spec.image_updates", error.to_string());
+    }
+    policy
 }
 
 fn data_policy(reader: &mut FieldReader<'_>, wire: v1::DataPolicy) -> DataPolicy {
@@ -253,6 +267,7 @@ outgoing! {
         networking: super::networking::service_to_wire(&spec.networking),
         sizing: spec.sizing.as_deref().map(|policy| Box::new(policy.into())),
         data: spec.data.as_deref().map(Into::into),
+        image_updates: spec.image_updates.as_deref().map(|policy| Box::new(policy.into())),
         backup: spec.backup.as_deref().map(|policy| Box::new(policy.into())),
         availability: match spec.availability {
             ServiceAvailability::Standard => v1::ServiceAvailability::Unspecified.into(),

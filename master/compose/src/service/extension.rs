@@ -7,6 +7,7 @@ mod backup;
 mod balance;
 mod probes;
 mod schedule;
+pub(crate) mod updates;
 
 use std::collections::BTreeSet;
 

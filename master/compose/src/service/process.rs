@@ -44,8 +44,8 @@ pub fn read(
         }
     }
     container.logging = section.get("logging").and_then(|field| logging(&field, origins, report));
-    container.pull =
-        section.get("pull_policy").and_then(|field| pull_policy(&field, report)).unwrap_or_default();
+    let pull = section.get("pull_policy").filter(|field| !super::extension::updates::is_periodic(field));
+    container.pull = pull.and_then(|field| field.choice(PULL, report)).unwrap_or_default();
     isolation::read(section, container, origins, report);
     container.extra_hosts =
         section.get("extra_hosts").map(|field| extra_hosts(&field, report)).unwrap_or_default();
@@ -110,18 +110,6 @@ fn extra_hosts(field: &Field<'_>, report: &mut DiagnosticReport) -> Vec<String> 
         }
     }
     found
-}
-
-fn pull_policy(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<PullPolicy> {
-    if field
-        .node
-        .as_str()
-        .is_some_and(|text| ["daily", "weekly"].contains(&text) || text.starts_with("every_"))
-    {
-        field.warn(report, "ignored: a tag is resolved again by a deployment, not on a schedule");
-        return None;
-    }
-    field.choice(PULL, report)
 }
 
 /// `nofile: 1024`, or `nofile: { soft: 1024, hard: 2048 }`.

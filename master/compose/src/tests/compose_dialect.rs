@@ -357,9 +357,9 @@ fn an_empty_address_of_a_port_means_all_addresses() {
 }
 
 #[test]
-fn an_empty_image_is_built_and_a_periodic_pull_is_ignored() {
+fn an_empty_image_is_built_and_a_periodic_pull_is_accepted() {
     let stack = project("services: { a: { image: '${EMPTY}', build: ., pull_policy: daily } }");
-    assert_eq!((spec(&stack, "a").container.image.as_str(), stack.warnings.len()), ("shop-a", 1));
+    assert_eq!((spec(&stack, "a").container.image.as_str(), stack.warnings.len()), ("shop-a", 0));
 }
 
 #[test]

@@ -144,7 +144,7 @@ fn generated_key_reference_is_current() {
 }
 
 /// The sections of `x-skein`, and how the reference writes their keys.
-const EXTENSION: [(&str, KeyTable); 39] = [
+const EXTENSION: [(&str, KeyTable); 40] = [
     ("", keys::TOP_EXTENSION),
     ("", keys::EXTENSION),
     ("affinity[].", keys::AFFINITY),
@@ -184,6 +184,7 @@ const EXTENSION: [(&str, KeyTable); 39] = [
     ("sizing.max.", keys::SIZE),
     ("backup.", keys::BACKUP),
     ("backup.keep.", keys::BACKUP_KEEP),
+    ("updates.", keys::UPDATES),
 ];
 
 #[test]

@@ -224,13 +224,12 @@ fn all_errors_are_reported_in_one_pass() {
 
 #[test]
 fn duplicate_warnings_are_merged_and_list_all_lines() {
-    let text = "services:\n  a:\n    image: x\n    pull_policy: daily\n    x-skien: {}\n  b:\n    image: x\n    pull_policy: daily\n  \
-                c:\n    image: x\n    pull_policy: daily\n    privileged: false\n    networks: [default]\nnetworks:\n  \
+    let text = "services:\n  a:\n    <<: &x { image: x, deploy: { restart_policy: { condition: on-failure } } }\n    restart: always\n    x-skien: {}\n  b:\n    <<: *x\n    restart: always\n  \
+                c:\n    <<: *x\n    restart: always\n    privileged: false\n    networks: [default]\nnetworks:\n  \
                 default:\n  back: { driver: overlay }\n";
     assert_eq!(
         findings(text),
-        "4:18: warning: services.a.pull_policy: ignored: a tag is resolved again by a deployment, not on a schedule \
-         (also lines 8, 11)\n\
+        "4:14: warning: services.a.restart: ignored: deploy.restart_policy is set (also lines 8, 11)\n\
          5:5: warning: services.a.x-skien: is ignored: did you mean x-skein?"
     );
 }

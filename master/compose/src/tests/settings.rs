@@ -110,7 +110,8 @@ fn parses_logging_and_other_engine_settings() {
         ("oom_score_adj: 2000", "services.web.oom_score_adj: 2000 is not between -1000 and 1000"),
         ("deploy: { endpoint_mode: vip }", ""),
         ("pull_policy: if_not_present", ""),
-        ("pull_policy: daily", "services.web.pull_policy: "),
+        ("pull_policy: daily", ""),
+        ("pull_policy: hourly", "services.web.pull_policy: "),
         ("deploy: { endpoint_mode: dnsrr }", ""),
     ] {
         let found = findings(&web(body));

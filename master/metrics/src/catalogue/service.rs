@@ -15,6 +15,7 @@ use skein_master_state::{
     state::Service,
     status::{ServiceStatus, last_oom_kill},
     storage::{copies::DrillOutcome, mirrors::protocol::Progress, volume_tasks::VolumeWork},
+    workloads::image_updates::UpdateState,
 };
 
 use super::{ClusterFacts, QUANTILES, SampleCollector, cores, float, seconds_since, service_labels};
@@ -34,6 +35,7 @@ pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
         samples.count("skein_volume_verification_timestamp_seconds", &none, task.deadline.unix_ms() / 1_000);
     }
     write_drills(samples, facts.state);
+    write_image_updates(samples, facts.state);
     for service in facts.state.services().filter(|service| !service.deleting) {
         let labels = service_labels(facts.state, service.id);
         let status = ServiceStatus::of(facts.state, service);
@@ -55,6 +57,24 @@ pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
             let is_broken = last.is_some_and(|last| last.broken) && !service.is_stopped();
             samples.put_bool("skein_autoscale_metric_broken", &labels, is_broken);
         }
+    }
+}
+
+fn write_image_updates(samples: &mut SampleCollector, state: &ClusterState) {
+    for tag in state.volume_tasks().tags().filter(|tag| state.followers(tag).next().is_some()) {
+        let name = match tag.current().map(|update| update.state) {
+            None => continue,
+            Some(UpdateState::Waiting) if !state.is_updated_automatically(tag) => "available",
+            Some(UpdateState::Waiting) => "waiting",
+            Some(UpdateState::Postponed) => "postponed",
+            Some(UpdateState::Updating) => "updating",
+            Some(UpdateState::Applied) => "applied",
+            Some(UpdateState::Rejected) => "rejected",
+            Some(UpdateState::Paused) => "paused",
+        };
+        let labels =
+            MetricLabels::from([("stack", tag.stack.as_str()), ("image", tag.tag.as_str()), ("state", name)]);
+        samples.put_bool("skein_image_update", &labels, true);
     }
 }
 

@@ -44,6 +44,7 @@ use skein_master_state::{
         volume_backups::{SavedBackup, VolumeChange, VolumeCommand},
         volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
     },
+    workloads::image_updates::{FollowedTag, ImageUpdate, UpdateState},
 };
 
 use super::{
@@ -51,7 +52,7 @@ use super::{
     of_cluster, of_master,
 };
 use crate::{
-    alerting::{AlertFacts, ReceiverTally, add_drill_logs},
+    alerting::{AlertFacts, ReceiverTally, add_causes},
     instance_counters::InstanceCounters,
     series::{Sample, SeriesSelector},
 };
@@ -247,6 +248,7 @@ fn samples() -> Vec<Sample> {
     pooled(&mut cluster);
     mirrored(&mut cluster);
     drilled(&mut cluster, Some(Duration::from_secs(42)));
+    updated(&mut cluster, UpdateState::Waiting);
     let host = HostUsage {
         cpu_millis: 500,
         cpu_total_millis: 2_000,
@@ -411,6 +413,7 @@ fn metric_values_are_correct() {
         ("skein_service_backup_pause_ratio", vec![0.8]),
         ("skein_stack_drill_failed{stack=\"shop\"}", vec![0.0]),
         ("skein_stack_drill_restore_seconds", vec![42.0]),
+        ("skein_image_update{state=\"available\"}", vec![1.0]),
         ("skein_stack_drill_timestamp_seconds", vec![5.0]),
         ("skein_pool_start_seconds", vec![1.5]),
         ("skein_clock_set_seconds", vec![7.0]),
@@ -487,6 +490,41 @@ fn drilled(cluster: &mut Cluster, restore_time: Option<Duration>) {
     cluster.accept(CommandKind::VolumeTask(VolumeUpdate { sequence, task: None, effects }));
 }
 
+/// Makes the service of [`drilled`] follow a tag that has moved.
+fn updated(cluster: &mut Cluster, state: UpdateState) {
+    let service = cluster.state.service_by_name("shop_db").unwrap().clone();
+    let mut spec = testing::with_image(Arc::unwrap_or_clone(service.spec.clone()), "db:1@sha256:a");
+    spec.labels.insert(skein_common::service::IMAGE_LABEL.to_owned(), "db:1".to_owned());
+    spec.image_updates = Some(Box::new(skein_common::service::ImageUpdatePolicy::new(false)));
+    cluster.update(service.id, spec);
+    let (stack, tag, latest) = ("shop".to_owned(), "db:1".to_owned(), "db:1@sha256:b".to_owned());
+    let (reference, reason) = (latest.clone(), "to go back, run this".to_owned());
+    let updates = vec![ImageUpdate { reference, state, reason, ..ImageUpdate::default() }];
+    let effects = vec![VolumeEffect::Followed(Arc::new(FollowedTag {
+        stack,
+        tag,
+        latest,
+        updates,
+        ..FollowedTag::default()
+    }))];
+    let sequence = cluster.state.volume_tasks().sequence;
+    cluster.accept(CommandKind::VolumeTask(VolumeUpdate { sequence, task: None, effects }));
+}
+
+#[test]
+fn the_alert_of_a_paused_update_has_its_commands() {
+    let mut cluster = Cluster::new(1);
+    drilled(&mut cluster, None);
+    updated(&mut cluster, UpdateState::Paused);
+    let labels = [("alertname", "ImageUpdatePaused"), ("stack", "shop"), ("image", "db:1")];
+    let labels = BTreeMap::from(labels.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let change = AlertChange::Begin { annotations: BTreeMap::new(), value: "1".to_owned(), fires: true };
+    let mut steps = vec![AlertStep { labels: labels.clone(), change }];
+    add_causes(&cluster.state, &mut steps);
+    cluster.accept(CommandKind::Alerts(AlertPass { steps, ..AlertPass::default() }));
+    assert_eq!(cluster.state.alerts().alert(&labels).unwrap().annotations["cause"], "to go back, run this");
+}
+
 #[test]
 fn the_alert_of_a_failed_drill_has_its_log_and_is_not_rewritten() {
     let mut cluster = Cluster::new(1);
@@ -498,11 +536,11 @@ fn the_alert_of_a_failed_drill_has_its_log_and_is_not_rewritten() {
     let step = |change| vec![AlertStep { labels: labels.clone(), change }];
     let mut steps =
         step(AlertChange::Begin { annotations: BTreeMap::new(), value: "1".to_owned(), fires: true });
-    add_drill_logs(&cluster.state, &mut steps);
+    add_causes(&cluster.state, &mut steps);
     cluster.accept(CommandKind::Alerts(AlertPass { steps, ..AlertPass::default() }));
     assert_eq!(cluster.state.alerts().alert(&labels).unwrap().annotations["log"], "connected\nno rows");
 
     let mut steps = step(AlertChange::Fire { annotations: BTreeMap::new(), value: "1".to_owned() });
-    add_drill_logs(&cluster.state, &mut steps);
+    add_causes(&cluster.state, &mut steps);
     assert!(steps.is_empty(), "{steps:?}");
 }

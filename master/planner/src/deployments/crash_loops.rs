@@ -84,7 +84,7 @@ fn is_in_long_backoff(instance: &Instance) -> bool {
 
 /// `None` = exits do not fail the service. Rollouts and jobs have their own rules.
 fn exit_limit(deployment: &Deployment, service: &Service, is_dependency: bool) -> Option<u32> {
-    let is_tolerated = service.spec.update.failure_action == FailureAction::Continue && !is_dependency;
+    let is_tolerated = service.failure_action() == FailureAction::Continue && !is_dependency;
     if is_tolerated || service.rolls_out_from().is_some() || service.job.is_some() {
         return None;
     }

@@ -179,7 +179,7 @@ fn of_declared(
     // The rollout has completed, but the deployment still waits for other services.
     if let Some(judgment) = rollout.filter(|one| !one.is_in_progress()).and_then(Rollout::failed_traffic)
         && deployed.change != ServiceChange::Unchanged
-        && service.spec.update.failure_action != FailureAction::Continue
+        && service.failure_action() != FailureAction::Continue
     {
         return done.failed(judgment.to_string());
     }
@@ -359,7 +359,7 @@ fn tolerated_failure(state: &ClusterState, service: &Service) -> Option<String> 
     let rollout = service.rollout.as_ref().filter(|rollout| !rollout.reason.is_empty())?;
     let is_stuck = !rollout.pull.is_empty()
         || state.instances_of(service.id).any(|one| one.is_live() && !one.is_ready());
-    (is_stuck && service.spec.update.failure_action == FailureAction::Continue)
+    (is_stuck && service.failure_action() == FailureAction::Continue)
         .then(|| format!("the rollout makes no progress: {}", rollout.reason))
 }
 

@@ -57,7 +57,7 @@ fn is_paused(service: &Service) -> bool {
 
 /// Whether a failed step causes a rollback.
 pub(super) fn rolls_back(service: &Service) -> bool {
-    service.spec.update.failure_action == FailureAction::Rollback
+    service.failure_action() == FailureAction::Rollback
         && service.held_generation().is_some()
         && !is_paused(service)
 }

@@ -427,7 +427,7 @@ impl<'a> SlotHolder<'a> {
 fn policy(service: &Service) -> UpdatePolicy {
     let ServiceSpec { update, rollback, .. } = *service.spec;
     if !service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback) {
-        return update;
+        return UpdatePolicy { failure_action: service.failure_action(), ..update };
     }
     let failure_action = match update.failure_action {
         FailureAction::Rollback => FailureAction::Pause,

@@ -40,6 +40,7 @@ use skein_master_state::{
 };
 
 pub use self::steps::DueCheck;
+pub(super) use self::steps::tail;
 use super::{OperationKey, Transition, VolumePlanner, catalog::Snapshot};
 
 /// The default lifetime of the copy of a drill or rehearsal, which matters if it is kept after a failure.
@@ -244,12 +245,12 @@ impl VolumePlanner {
     }
 
     /// A rejected transition would be proposed again and again, and block all others.
-    fn try_effects(&self, effects: Vec<VolumeEffect>) -> Result<Vec<VolumeEffect>, String> {
+    pub(super) fn try_effects(&self, effects: Vec<VolumeEffect>) -> Result<Vec<VolumeEffect>, String> {
         let kind = CommandKind::VolumeTask(self.record(effects.clone()).update);
         let command = Command { at: self.now, ..Command::by(Actor::Controller("volumes".to_owned()), kind) };
         let revision = Revision(self.state.revision().0 + 1);
         let outcome = Arc::unwrap_or_clone(self.state.clone()).apply(revision, &command).outcome;
-        outcome.map(|_| effects).map_err(|refused| format!("the copy cannot be deployed: {refused}"))
+        outcome.map(|_| effects).map_err(|refused| format!("the deployment is rejected: {refused}"))
     }
 }
 

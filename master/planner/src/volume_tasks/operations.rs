@@ -157,6 +157,10 @@ impl VolumePlanner {
             (StepWork::Stop(services), _) => self.switch_services(operation, step, services, false),
             (StepWork::Start { services, .. }, _) => self.switch_services(operation, step, services, true),
             (StepWork::Copy(work), _) => self.continue_copy(operation, step, work, id),
+            (StepWork::Rehearse(rehearsal), _) => self.await_rehearsal(step, *rehearsal),
+            (StepWork::Release { reference, since }, _) => {
+                self.continue_release(operation, step, (reference, *since))
+            }
             (StepWork::Move(work), _) => self.start_move_step(&step.target, work, id),
             (StepWork::Drain(drain), _) => {
                 let start = self.start_drain_step(*drain)?;

@@ -148,7 +148,10 @@ impl VolumePlanner {
     /// Whether an operation is about to save the replica, or is restoring its stack.
     pub(super) fn is_in_operation(&self, (service, slot): ReplicaKey) -> bool {
         let saves = |work: &ReplicaBackup| (work.service, work.slot) == (service, slot);
-        let mut steps = self.tasks.active_operations().flat_map(|operation| &operation.steps);
+        // A rehearsal can take hours.
+        let is_near =
+            |step: &&OperationStep| step.is_finished() || !matches!(step.work, StepWork::Rehearse(_));
+        let mut steps = self.tasks.active_operations().flat_map(|one| one.steps.iter().take_while(is_near));
         self.state.service(service).is_some_and(|one| self.restore_of_stack(one.spec.stack()).is_some())
             || steps.any(|step| {
                 !step.is_finished() && matches!(&step.work, StepWork::BackUp(work) if saves(work))

@@ -7,6 +7,7 @@ mod moves;
 mod node_restore;
 mod retirement;
 mod stacks;
+pub(super) mod updates;
 mod view;
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
@@ -103,6 +104,16 @@ impl OperationService for Api {
         let leader = on_leader!(self, OperationServiceClient::clone_stack(&request));
         let state = self.present_state().await?;
         Ok(Response::new(copies::clone_stack(self, &leader.volumes, &state, request.into_inner()).await?))
+    }
+
+    async fn update_images(
+        &self,
+        request: Call<v1::UpdateImagesRequest>,
+    ) -> RpcResult<v1::UpdateImagesResponse> {
+        self.store.require(FeatureLevel::EIGHTH).await.map_err(CallError::from)?;
+        let leader = on_leader!(self, OperationServiceClient::update_images(&request));
+        let state = self.present_state().await?;
+        Ok(Response::new(updates::update_images(&leader.volumes, &state, request.into_inner()).await?))
     }
 
     async fn back_up_stack(

@@ -2,6 +2,7 @@
 
 mod copies;
 pub(super) mod data_locations;
+mod image_updates;
 pub(super) mod lost_data;
 pub(super) mod mirrors;
 pub(super) mod volume_backups;

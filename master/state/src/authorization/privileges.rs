@@ -87,7 +87,7 @@ pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'
         name: _, labels: _, routes: _, aliases: _,
         // These determine when the service's own instances start, stop and are measured.
         restart: _, update: _, rollback: _, disruption: _, schedule: _, depends_on: _, monitoring_interval: _,
-        sizing: _, availability: _,
+        sizing: _, availability: _, image_updates: _,
         // See below for its replication.
         data: _,
     } = spec;

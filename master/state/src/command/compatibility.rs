@@ -140,6 +140,7 @@ fn level_of_effect(effect: &VolumeEffect) -> FeatureLevel {
             FeatureLevel::EIGHTH
         }
         VolumeEffect::Seal(_) | VolumeEffect::Unseal(_) => FeatureLevel::EIGHTH,
+        VolumeEffect::DeployUpdate(_) | VolumeEffect::Followed(_) => FeatureLevel::EIGHTH,
         VolumeEffect::Operation(operation) => level_of_operation(operation),
         VolumeEffect::Availability { node: _, availability: _, within: _ }
         | VolumeEffect::Converted(_, _)
@@ -169,7 +170,9 @@ const fn level_of_operation(operation: &Operation) -> FeatureLevel {
     } = operation;
     match (kind, deployer) {
         (OperationKind::MoveForReboot(_), _) => FeatureLevel::EIGHTH,
-        (OperationKind::BackUpStack(_) | OperationKind::RestoreStack, _) => FeatureLevel::EIGHTH,
+        (OperationKind::BackUpStack(_) | OperationKind::RestoreStack | OperationKind::UpdateImage, _) => {
+            FeatureLevel::EIGHTH
+        }
         (OperationKind::RetireNode(_) | OperationKind::CopyStack(_), _) | (_, Some(_)) => {
             FeatureLevel::EIGHTH
         }
@@ -183,7 +186,7 @@ const fn level_of_operation(operation: &Operation) -> FeatureLevel {
 #[rustfmt::skip] // One field on each line would take a page.
 fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     let ServiceSpec {
-        container,
+        container, image_updates,
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
         availability: _, ports: _, backup: _, networking: _, pre_start: _, data: _, sizing: _,
@@ -198,5 +201,6 @@ fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     let ignores_traffic = spec.rollback.iter().chain([&spec.update]).any(|policy| policy.ignores_traffic);
     let is_unpaused = *spec.backup_method() == BackupMethod::Unpaused;
     let serves_copies = spec.networking.needs_internet || spec.backup.as_ref().is_some_and(|one| !one.check.is_empty());
-    if serves_copies || is_unpaused || ignores_traffic { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
+    let is_new = serves_copies || is_unpaused || ignores_traffic || image_updates.is_some();
+    if is_new { FeatureLevel::EIGHTH } else { FeatureLevel::FLOOR }
 }

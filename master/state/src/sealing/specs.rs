@@ -153,7 +153,7 @@ impl Seal {
         #[rustfmt::skip]
         let ServiceSpec {
             name, container, placement, ports, depends_on, balance, routes, autoscale, networking, backup, data, sizing,
-            availability,
+            availability, image_updates,
             // See `confine_labels` and `omission`. A step runs with the service's container.
             labels: _, schedule: _, pre_start: _,
             // These concern only the service's own instances.
@@ -184,7 +184,7 @@ impl Seal {
         });
         (*routes, *balance, *availability) =
             (Vec::new(), BalancePolicy::default(), ServiceAvailability::default());
-        (*autoscale, *data, *sizing, *home, *priority) = (None, None, None, None, 0);
+        (*autoscale, *data, *sizing, *image_updates, *home, *priority) = (None, None, None, None, None, 0);
         *backup = backup.take().and_then(|policy| restore_commands(*policy));
         self.confine_container(container);
     }

@@ -9,7 +9,10 @@ mod wait;
 use skein_common::{
     ServiceId,
     instance::{Instance, Slot},
-    service::{Generation, ZeroCause},
+    service::{
+        Generation, ZeroCause,
+        rollout::{Rollout, RolloutPhase},
+    },
 };
 
 pub use self::wait::Wait;
@@ -103,10 +106,15 @@ impl Service {
 
     /// The generation of a new instance that replaces `before` (`None` = it replaces no instance). While the rollout is
     /// paused, only instances that already ran the new generation are replaced by it, because that generation may be
-    /// faulty.
+    /// faulty. A stop forgets which ones did, and the previous image must not start on data that an update has migrated.
     #[must_use]
     pub fn generation_after(&self, before: Option<&Instance>) -> Generation {
-        let is_new = before.is_some_and(|instance| instance.generation == self.generation);
+        let has_failed =
+            |one: &Rollout| one.is_update && one.phase == RolloutPhase::Paused && !self.is_waiting();
+        let is_new = before.map_or_else(
+            || self.rollout.as_ref().is_some_and(has_failed),
+            |one| one.generation == self.generation,
+        );
         self.held_generation().filter(|_| !is_new).unwrap_or(self.generation)
     }
 

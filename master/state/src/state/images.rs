@@ -1,4 +1,4 @@
-//! Queries about pushed images.
+//! Queries about pushed images and followed tags.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,8 +10,8 @@ use skein_common::{
     service::{ServiceMode, ServiceSpec},
 };
 
-use super::ClusterState;
-use crate::workloads::images::PushedImage;
+use super::{ClusterState, Service};
+use crate::workloads::{image_updates::FollowedTag, images::PushedImage};
 
 pub(super) fn has_no_replicas(spec: &ServiceSpec) -> bool {
     spec.mode == ServiceMode::Replicated { replicas: 0 }
@@ -22,6 +22,29 @@ impl ClusterState {
     #[must_use]
     pub fn pulled_image(&self, stack: &str, name: &str) -> Option<&str> {
         self.pulled_images.get(&(stack.to_owned(), with_tag(name))).map(String::as_str)
+    }
+
+    /// The tags that services follow, sorted by stack. One that was never looked up has an empty record.
+    #[must_use]
+    pub fn followed_tags(&self) -> Vec<FollowedTag> {
+        let specs = self.services().filter(|one| one.owner.is_none() && !one.deleting).map(|one| &one.spec);
+        let keys: BTreeSet<_> =
+            specs.filter_map(|spec| spec.followed_tag().map(|tag| (spec.stack(), tag))).collect();
+        let record = |key: (String, String)| match self.volume_tasks.tags.get(&key) {
+            Some(known) => FollowedTag::clone(known),
+            None => FollowedTag { stack: key.0, tag: key.1, ..FollowedTag::default() },
+        };
+        keys.into_iter().map(|(stack, tag)| record((stack.to_owned(), tag.to_owned()))).collect()
+    }
+
+    pub fn followers<'a>(&'a self, tag: &'a FollowedTag) -> impl Iterator<Item = &'a Arc<Service>> {
+        self.services_of_stack(&tag.stack).filter(|one| one.spec.followed_tag() == Some(tag.tag.as_str()))
+    }
+
+    /// The services of one tag are updated together, so all must have asked for that.
+    #[must_use]
+    pub fn is_updated_automatically(&self, tag: &FollowedTag) -> bool {
+        self.followers(tag).flat_map(|one| &one.spec.image_updates).all(|policy| policy.is_automatic)
     }
 
     pub fn images(&self) -> impl Iterator<Item = &Arc<PushedImage>> {

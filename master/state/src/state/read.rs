@@ -14,7 +14,7 @@ use skein_common::{
     placeholder::PlaceholderValues,
     placement::Affinity,
     pool::Pool,
-    service::{AutoscaleMetric, Generation, JobPhase, Protocol, RouteKey, ServiceSpec},
+    service::{AutoscaleMetric, FailureAction, Generation, JobPhase, Protocol, RouteKey, ServiceSpec},
 };
 
 use super::{
@@ -497,6 +497,13 @@ impl Service {
     #[must_use]
     pub fn rolls_out_from(&self) -> Option<Generation> {
         self.rollout.as_ref().filter(|rollout| rollout.is_in_progress()).map(|rollout| rollout.from)
+    }
+
+    /// The image update itself decides whether the previous image may return.
+    #[must_use]
+    pub fn failure_action(&self) -> FailureAction {
+        let is_update = self.rollout.as_ref().is_some_and(|rollout| rollout.is_update);
+        if is_update { FailureAction::Pause } else { self.spec.update.failure_action }
     }
 
     /// The latest earlier generation that has not failed.

@@ -36,6 +36,7 @@ use crate::{
     workloads::{
         deployments::Deployment,
         handovers::{Frontend, Handover},
+        image_updates::FollowedTag,
         images::PushedImage,
         lifecycle::{RemovedImage, StackRemoval},
     },
@@ -106,6 +107,8 @@ pub(super) struct Stored {
     operations: Vec<Arc<Operation>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     drills: Vec<(String, Arc<StackDrills>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tags: Vec<((String, String), Arc<FollowedTag>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     data: Vec<(DataOwner, Vec<DataRecord>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -195,6 +198,7 @@ impl From<ClusterState> for Stored {
             volume_tasks: state.volume_tasks.all().cloned().collect(),
             operations: state.volume_tasks.operations.values().cloned().collect(),
             drills: state.volume_tasks.drills.into_iter().collect(),
+            tags: state.volume_tasks.tags.into_iter().collect(),
             volume_sequence: Some(state.volume_tasks.sequence).filter(|sequence| *sequence > 0),
         }
     }
@@ -254,6 +258,7 @@ impl From<Stored> for ClusterState {
         state.volume_tasks.tasks.extend(stored.volume_tasks.into_iter().map(|task| (task.id, task)));
         state.volume_tasks.operations.extend(stored.operations.into_iter().map(|one| (one.id, one)));
         state.volume_tasks.drills.extend(stored.drills);
+        state.volume_tasks.tags.extend(stored.tags);
         state.volume_tasks.sequence = stored.volume_sequence.unwrap_or_default();
         let demand = stored.demand.into_iter();
         state.demand.extend(demand.map(|(service, demand)| ((service, demand.metric.clone()), demand)));

@@ -147,6 +147,10 @@ impl ClusterState {
             let postponed = drills.postponed.as_mut().map(|(at, _)| at);
             reset.past(drills.last.iter_mut().map(|last| &mut last.at).chain(postponed));
         });
+        edit_shared(&mut self.volume_tasks.tags, |tag| {
+            let times = tag.updates.iter_mut().flat_map(|one| [&mut one.first_seen_at, &mut one.changed_at]);
+            reset.past(times.chain(&mut tag.checked_at));
+        });
         edit_shared(&mut self.acme.hosts, |host| {
             reset.deadlines(host.failure.as_mut().map(|one| &mut one.retry_at));
         });

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skein_common::{NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
+use skein_common::{NodeId, OperationId, Revision, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
 
 use super::{copies::CopyStep, volume_backups::BackupSource};
 use crate::seal::CopyPurpose;
@@ -43,6 +43,7 @@ pub enum OperationKind {
     RestoreStack,
     /// Makes a sealed copy of the target.
     CopyStack(CopyPurpose),
+    UpdateImage,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +116,13 @@ pub enum StepWork {
         awaits_ready: bool,
     },
     Copy(CopyStep),
+    /// Waits for the operation that rehearses an image update.
+    Rehearse(OperationId),
+    /// Deploys this image, unless the stack has changed since the revision.
+    Release {
+        reference: String,
+        since: Revision,
+    },
 }
 
 /// Backs up one replica of a stack.
@@ -200,8 +208,10 @@ impl Operation {
             return OperationState::Running;
         }
         // The first step that does not succeed cancels the rest of a retirement.
-        if let OperationKind::CopyStack(_) | OperationKind::RetireNode(_) | OperationKind::RestoreStack =
-            self.kind
+        if let OperationKind::CopyStack(_)
+        | OperationKind::RetireNode(_)
+        | OperationKind::RestoreStack
+        | OperationKind::UpdateImage = self.kind
         {
             let first = self.steps.iter().find(|step| step.is_unsuccessful());
             return first.map_or(OperationState::Succeeded, |step| step.state);
@@ -236,6 +246,7 @@ impl OperationKind {
             Self::CopyStack(_)
             | Self::BackUpStack(_)
             | Self::RestoreStack
+            | Self::UpdateImage
             | Self::RestoreNode(_)
             | Self::MoveData => None,
         }

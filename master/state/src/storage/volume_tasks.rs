@@ -23,7 +23,7 @@ use crate::storage::{
     operations::{BackupCause, Operation, OperationKind},
     volume_backups::{LeftCopy, SavedBackup, VolumeCommand},
 };
-use crate::workloads::deployments::DeployStack;
+use crate::workloads::{deployments::DeployStack, image_updates::FollowedTag};
 
 /// The number of finished backups, restores and copies that are kept.
 const HISTORY: usize = 100;
@@ -361,6 +361,9 @@ pub enum VolumeEffect {
     /// Removes the services, configs and secrets of the stack, if it is sealed.
     RemoveCopy(String),
     Drilled(String, Arc<StackDrills>),
+    /// Deploys an image update, or its rollback.
+    DeployUpdate(Arc<DeployStack>),
+    Followed(Arc<FollowedTag>),
 }
 
 /// The active tasks and operations, and a bounded history.
@@ -372,6 +375,8 @@ pub struct VolumeTasks {
     pub(crate) operations: OrdMap<OperationId, Arc<Operation>>,
     /// By stack. That of a removed stack stays until the next drill of any stack.
     pub(crate) drills: OrdMap<String, Arc<StackDrills>>,
+    /// By stack and tag.
+    pub(crate) tags: OrdMap<(String, String), Arc<FollowedTag>>,
 }
 
 impl VolumeTasks {
@@ -436,6 +441,10 @@ impl VolumeTasks {
 
     pub fn drills(&self) -> impl Iterator<Item = (&String, &Arc<StackDrills>)> {
         self.drills.iter()
+    }
+
+    pub fn tags(&self) -> impl Iterator<Item = &FollowedTag> {
+        self.tags.values().map(|tag| &**tag)
     }
 
     pub(crate) fn put_operation(&mut self, operation: Arc<Operation>) {

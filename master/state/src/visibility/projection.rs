@@ -68,6 +68,7 @@ impl ClusterState {
         self.handovers = filtered(&all.handovers, |_, one| own.contains(&one.from) && own.contains(&one.to));
         self.volume_tasks.tasks = filtered(&all.volume_tasks.tasks, |_, task| scope.includes(&task.stack));
         self.volume_tasks.drills = filtered(&all.volume_tasks.drills, |stack, _| scope.includes(stack));
+        self.volume_tasks.tags = filtered(&all.volume_tasks.tags, |(stack, _), _| scope.includes(stack));
         own.iter().filter_map(|id| all.service(*id)).for_each(|service| self.put_service(service.clone()));
         own.iter()
             .flat_map(|id| all.instances_of(*id))

@@ -61,7 +61,7 @@ services:
       routes: [{ host: WORD.example, port: 80, tls: auto }]
   WORD-scaled:
     image: WORD-image:1
-    x-skein: { autoscale: { min: 1, max: 2 } }
+    x-skein: { autoscale: { min: 1, max: 2 }, updates: notify }
   WORD-pending:
     image: WORD-image:1
     deploy: { placement: { constraints: [node.labels.disk == ssd] } }

@@ -25,6 +25,7 @@ const SUMMARIES: &[(&str, &str)] = &[
     ),
     ("sizing", "Adjusts the reservations of running instances to their usage."),
     ("spread", "Spreads instances evenly across nodes, pools or zones."),
+    ("updates", "Follows the image's tag, and deploys or reports each new digest."),
 ];
 
 /// Prefixes that the reference omits.

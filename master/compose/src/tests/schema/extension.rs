@@ -33,7 +33,8 @@ const PORT: Syntax = Integer(1, 65_535);
 const TEXTS: Syntax = OneOrMore(&TEXT);
 const PAIRS: Syntax = Either(&Map(&TEXT), &List(&TEXT));
 
-pub const TOP: Syntax = Section(keys::TOP_EXTENSION, &[("availability", Choice("standard high"))]);
+pub const TOP: Syntax =
+    Section(keys::TOP_EXTENSION, &[("availability", Choice("standard high")), ("updates", UPDATES)]);
 
 pub const EXTENSION: Syntax = Section(
     keys::EXTENSION,
@@ -60,7 +61,17 @@ pub const EXTENSION: Syntax = Section(
         ("spread", OneOrMore(&Either(&TOPOLOGY, &SPREAD))),
         ("strategy", Choice("spread binpack balanced")),
         ("tolerations", TEXTS),
+        ("updates", UPDATES),
     ],
+);
+
+const UPDATE_MODE: Syntax = Choice("auto notify off");
+const UPDATES: Syntax = Either(
+    &UPDATE_MODE,
+    &Section(
+        keys::UPDATES,
+        &[("min_age", DURATION), ("mode", UPDATE_MODE), ("schedule", CRON), ("time_zone", TEXT)],
+    ),
 );
 
 const TOPOLOGY: Syntax = Either(&Choice("node node.pool node.labels.zone"), &TEXT);

@@ -45,10 +45,11 @@ pub struct DueCheck {
 
 impl VolumePlanner {
     pub(in crate::volume_tasks) fn reason_to_abandon_copy(&self, operation: &Operation) -> Option<String> {
-        let copy = &operation.copy_step()?.target;
-        if operation.steps.iter().any(OperationStep::is_unsuccessful) {
+        let is_chain = matches!(operation.kind, OperationKind::CopyStack(_) | OperationKind::UpdateImage);
+        if is_chain && operation.steps.iter().any(OperationStep::is_unsuccessful) {
             return Some("an earlier step did not succeed".to_owned());
         }
+        let copy = &operation.copy_step()?.target;
         self.state.services_of_stack(copy).next().is_none().then(|| format!("{copy} was removed"))
     }
 
@@ -304,7 +305,7 @@ fn describe(step: &OperationStep) -> String {
     format!("{action} of {}: {}", step.target, step.message)
 }
 
-fn tail(lines: &[String]) -> Vec<String> {
+pub(in crate::volume_tasks) fn tail(lines: &[String]) -> Vec<String> {
     let last = lines.iter().skip(lines.len().saturating_sub(LOG_LINES));
     last.map(|line| line[..line.floor_char_boundary(LOG_LINE_BYTES)].to_owned()).collect()
 }

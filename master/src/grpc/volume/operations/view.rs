@@ -42,7 +42,9 @@ fn stacks_of<'a>(state: &'a ClusterState, step: &'a OperationStep) -> Vec<&'a st
             let own = state.service_by_name(&work.service).map(|one| one.spec.stack());
             own.into_iter().chain([work.from_stack.as_str()]).collect()
         }
-        StepWork::Stop(_) | StepWork::Start { .. } => vec![&step.target],
+        StepWork::Stop(_) | StepWork::Start { .. } | StepWork::Rehearse(_) | StepWork::Release { .. } => {
+            vec![&step.target]
+        }
         StepWork::Copy(CopyStep::Restore { service, .. })
         | StepWork::Restore { service, .. }
         | StepWork::BackUp(ReplicaBackup { service, .. }) => {
@@ -81,6 +83,7 @@ pub(super) fn describe(
         OperationKind::BackUpStack(_) => "back-up-stack",
         OperationKind::RestoreStack => "restore-stack",
         OperationKind::MoveData => "move-data",
+        OperationKind::UpdateImage => "update-image",
         OperationKind::CopyStack(CopyPurpose::Clone) => "clone-stack",
         OperationKind::CopyStack(purpose) => purpose.name(),
         OperationKind::MoveForReboot(_) => "move-for-reboot",
@@ -98,6 +101,10 @@ pub(super) fn describe(
         finished_at: operation.finished_at.map(timestamp_to_wire),
         deployer: operation.deployer.clone().unwrap_or_default(),
         copy: operation.copy_step().map(|step| step.target.clone()).unwrap_or_default(),
+        image: match operation.steps.last().map(|step| &step.work) {
+            Some(StepWork::Release { reference, .. }) => reference.clone(),
+            _ => String::new(),
+        },
         not_tested: operation.copy_step().map(|step| step.notes.clone()).unwrap_or_default(),
     }
 }
@@ -128,6 +135,8 @@ fn describe_step(
         StepWork::Copy(CopyStep::StartLoaders | CopyStep::Start(_)) => v1::OperationStepKind::DeployCopy,
         StepWork::Copy(CopyStep::Check(_)) => v1::OperationStepKind::CheckCopy,
         StepWork::Copy(CopyStep::Finish { .. }) => v1::OperationStepKind::FinishCopy,
+        StepWork::Rehearse(_) => v1::OperationStepKind::Rehearse,
+        StepWork::Release { .. } => v1::OperationStepKind::Release,
         StepWork::Move(_) => v1::OperationStepKind::Move,
         StepWork::Drain(_) => v1::OperationStepKind::Drain,
         StepWork::Retire(RetirementStep::LeaveTraffic) => v1::OperationStepKind::LeaveTraffic,
@@ -139,6 +148,7 @@ fn describe_step(
     let task = step.task.and_then(|id| planner.tasks.get(id)).filter(|task| task.is_active());
     let activity =
         task.map(|task| planner.activity(task)).or_else(|| planner.retirement_activity(operation, step));
+    let activity = activity.or_else(|| planner.rehearsal_activity(step));
     v1::OperationStep {
         kind: kind.into(),
         activity: hide_names(activity.unwrap_or_default()),

@@ -11,7 +11,7 @@ use skein_common::{
     node::{Liveness, Node},
 };
 
-use super::{copies, data_locations, mirrors, volume_backups};
+use super::{copies, data_locations, image_updates, mirrors, volume_backups};
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, workloads::stops},
     command::{CommandOutcome, Precondition, Rejection},
@@ -108,6 +108,8 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         VolumeEffect::DeployCopy(deploy) => copies::deploy(step, deploy)?,
         VolumeEffect::RemoveCopy(stack) => copies::remove(step, stack),
         VolumeEffect::Drilled(stack, drills) => copies::record_drill(step.state, stack, drills),
+        VolumeEffect::DeployUpdate(deploy) => image_updates::deploy(step, deploy)?,
+        VolumeEffect::Followed(tag) => image_updates::record(step.state, tag),
         VolumeEffect::Operation(operation) => {
             step.state.volume_tasks.put_operation(operation.clone());
             // The node may have returned after the operation was planned.

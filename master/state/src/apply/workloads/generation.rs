@@ -82,6 +82,7 @@ pub(in crate::apply) fn begin(
     let rollout = Rollout {
         promoted: is_revert && spec.update.canary > 0,
         unfinished_since: unfinished.map(Rollout::disrupts_since),
+        is_update: !is_rollback && unfinished.is_some_and(|one| one.is_update),
         ..Rollout::begin(generation, from, is_rollback, at, step.state.revision)
     };
     Service {
