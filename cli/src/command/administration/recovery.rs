@@ -125,7 +125,7 @@ async fn finish(app: &App, discard: bool, reopen: bool) -> Result<()> {
         let events = app.api.events("cluster", 20).await.unwrap_or_default();
         let finished = events.iter().rfind(|one| one.reason == EventReason::RecoveryFinished.as_str());
         if let Some(event) = finished.filter(|one| one.severity() == Severity::Warning) {
-            app.warn(&format!("{}", event.message));
+            app.warn(&event.message);
         }
     }
     if !app.is_table() {

@@ -98,7 +98,7 @@ pub(super) async fn run_attached(
     let ended = tokio::select! {
         ended = output(&mut answers, &mut stdout, &mut stderr, &credit) => ended,
         // Docker detaches from a main process at the end of the input, so unused input stays open.
-        never = input(&requests,  &credit), if interactive => match never {},
+        never = input(&requests, &credit), if interactive => match never {},
         never = resizes(&requests, tty) => match never {},
         code = termination_signal() => Err(Failure::Command(code)),
     };

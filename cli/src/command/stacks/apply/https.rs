@@ -121,7 +121,7 @@ pub async fn report(app: &App, stack: &Stack, options: &DeploymentOptions) -> Re
                 certificate.host
             )),
             Some(Ok(message)) => app.terminal.note(&message),
-            Some(Err(message)) => app.warn(&format!("{message}")),
+            Some(Err(message)) => app.warn(&message),
         }
     }
     match certificates.iter().find(|one| is_required && is_missing(one)) {
