@@ -173,12 +173,8 @@ fn alert_labels(alerts: &AlertingState, rule: &Rule, element: &VectorElement) ->
     labels
 }
 
-const fn step_of(labels: LabelSet, change: AlertChange) -> AlertStep {
-    AlertStep { labels, change }
-}
-
 fn step(labels: &LabelSet, change: AlertChange) -> AlertStep {
-    step_of(labels.clone(), change)
+    AlertStep { labels: labels.clone(), change }
 }
 
 /// Deletes a resolved alert once all receivers have been notified.
