@@ -24,7 +24,7 @@ pub use self::{
     shrink::shrink,
     story::{
         Action, Conditions, CopyAction, Defect, Interruption, NodeAction, Release, StackControl, Step,
-        StoredStory, Story,
+        StoredStory, Story, UpdateAction,
     },
     workload::{Survey, Workload},
 };

@@ -21,10 +21,10 @@ use skein_common::service::ServiceSpec;
 
 pub use self::{
     app::{
-        AUTOSCALED, App, CRASHING_IMAGE, FAILING_COMMAND, NETWORK_SHARE, PORT, VERSION, VOLUME_IMAGE,
-        listen_on, migration, set_version,
+        AUTOSCALED, App, CRASHING_DIGEST, CRASHING_IMAGE, FAILING_COMMAND, NETWORK_SHARE, PORT, VERSION,
+        VOLUME_IMAGE, listen_on, migration, set_version,
     },
-    copies::{CopyAction, Interruption},
+    copies::{CopyAction, Interruption, UpdateAction},
     hardship::{Conditions, Fault, Hardship},
     mirrors::{MirrorAction, MirrorRole},
     project::{Checkout, ComposeCommand, PROJECT, Part, SEED_COMMAND},
@@ -106,6 +106,8 @@ pub enum Action {
     },
     /// The user waits for a clone, drill or rehearsal of the project.
     Copy(CopyAction),
+    /// The project's database follows its tag, which has moved. The user waits for the outcome.
+    UpdateImage(UpdateAction),
     Mirror(MirrorAction),
     /// The selected machine is destroyed, and the user removes its node by force.
     RemoveMachine(usize),

@@ -196,8 +196,12 @@ impl VolumePlanner {
         };
         let node = self.state.volumes().content_node(service, slot).ok_or("it has no volumes on any node")?;
         if !self.agents.contains(&node) {
+            let rehearsed = match operation.steps[0].work {
+                StepWork::Rehearse(id) => self.tasks.operation(id).and_then(|one| one.finished_at),
+                _ => None,
+            };
             let may_connect = self.state.node(node).is_some_and(|one| one.liveness != Liveness::Down)
-                && self.now < operation.created_at + CONNECTED_WITHIN;
+                && self.now < rehearsed.unwrap_or(operation.created_at) + CONNECTED_WITHIN;
             let reason = format!("{} is unreachable: see skein node ls", self.state.node_name(node));
             return if may_connect { Ok(StepStart::Wait) } else { Err(reason) };
         }

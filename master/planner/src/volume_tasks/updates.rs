@@ -5,8 +5,6 @@
 //! See `outcome` for what becomes of an attempt, and `docs/design/image-updates.md` for the rationale.
 
 mod outcome;
-#[cfg(test)]
-mod tests;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

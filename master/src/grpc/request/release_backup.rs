@@ -71,9 +71,20 @@ impl Api {
     }
 }
 
-/// Rejects a command that would start services while only some of their stack's data is restored.
-pub(super) fn check_not_restoring(state: &ClusterState, command: &CommandKind) -> Result<(), Rejection> {
+/// Rejects a command that would start services on data that is only partly restored, or that a newer image has had.
+pub(super) fn check_data_is_ready(state: &ClusterState, command: &CommandKind) -> Result<(), Rejection> {
     let stack = match command {
+        CommandKind::DeployStack(deploy)
+            if let Some(spec) =
+                deploy.services.iter().find(|spec| !deploy.is_rollback() && state.reverts_update(spec)) =>
+        {
+            let message = format!(
+                "an update has replaced the image that this deployment has for {}: deploy again to keep the new one, \
+                 or run skein stack rollback {}",
+                spec.name, deploy.stack
+            );
+            return Err(Rejection::FailedPrecondition { message, precondition: Precondition::Immutable });
+        }
         CommandKind::DeployStack(deploy) => &deploy.stack,
         CommandKind::ControlStack(command)
             if matches!(command.action, StackAction::Start(_) | StackAction::Restart(_)) =>

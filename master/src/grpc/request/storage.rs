@@ -23,7 +23,7 @@ use skein_proto::v1::{self, volume_service_server::VolumeService as _};
 use tonic::Request;
 
 use super::{
-    release_backup::check_not_restoring,
+    release_backup::check_data_is_ready,
     write::{WriteOptions, WriteResult, actor},
 };
 use crate::{
@@ -43,7 +43,7 @@ impl Api {
     ) -> BoxFuture<'a, CallResult<WriteResult>> {
         Box::pin(async move {
             // The rehearsal authorizes the caller, and recognizes a retry.
-            if let Err(busy) = check_not_restoring(&self.store.snapshot(), &kind)
+            if let Err(busy) = check_data_is_ready(&self.store.snapshot(), &kind)
                 && Box::pin(write.rehearse(&self.store, kind.clone())).await?.is_some()
             {
                 return Err(busy.into());

@@ -41,6 +41,21 @@ impl ClusterState {
         self.services_of_stack(&tag.stack).filter(|one| one.spec.followed_tag() == Some(tag.tag.as_str()))
     }
 
+    /// Whether the spec has the digest that an update has replaced since the last lookup. Its author has probably read
+    /// the service before the update.
+    #[must_use]
+    pub fn reverts_update(&self, spec: &ServiceSpec) -> bool {
+        let key = spec.followed_tag().map(|tag| (spec.stack().to_owned(), tag.to_owned()));
+        let known =
+            key.and_then(|key| self.volume_tasks.tags.get(&key)).zip(self.service_by_name(&spec.name));
+        known.is_some_and(|(tag, service)| {
+            let (old, new) = (&spec.container.image, &service.spec.container.image);
+            let is_updated =
+                tag.current().is_some_and(|one| one.deployment.is_some() && one.reference == *new);
+            is_updated && *old != tag.latest && tag.known.contains(old)
+        })
+    }
+
     /// The services of one tag are updated together, so all must have asked for that.
     #[must_use]
     pub fn is_updated_automatically(&self, tag: &FollowedTag) -> bool {

@@ -23,7 +23,7 @@ use skein_storage_protocol::paths;
 
 use crate::{
     rng::SimRng,
-    story::{CRASHING_IMAGE, NETWORK_SHARE, PORT, SEED_COMMAND, VOLUME_IMAGE},
+    story::{CRASHING_DIGEST, CRASHING_IMAGE, NETWORK_SHARE, PORT, SEED_COMMAND, VOLUME_IMAGE},
 };
 
 /// An image that must be pulled before its first use on a node, and that exposes a port.
@@ -282,7 +282,9 @@ impl SimEngine {
 
     #[must_use]
     pub fn is_crashing(&self, id: &str) -> bool {
-        self.assignments.get(id).is_some_and(|one| one.container.image == CRASHING_IMAGE)
+        self.assignments
+            .get(id)
+            .is_some_and(|one| matches!(&*one.container.image, CRASHING_IMAGE | CRASHING_DIGEST))
     }
 
     /// Makes a running container exit.

@@ -171,6 +171,7 @@ impl SimCluster {
             Action::RetireNode(machine) => self.retire_node(machine)?,
             Action::MoveData { target, to } => self.move_data(target, to)?,
             Action::Copy(action) => self.copy_project(action)?,
+            Action::UpdateImage(action) => self.update_project(action)?,
             Action::Mirror(action) => self.perform_on_mirror(action)?,
             Action::RemoveMachine(number) => self.remove_machine(number)?,
             Action::Snapshot { machine, restarts_agent } => self.take_snapshot(machine, restarts_agent)?,

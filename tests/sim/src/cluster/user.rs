@@ -23,7 +23,7 @@ use skein_master_state::{
 };
 
 use super::{ProposalOrigin, SimCluster, SimEvent, engine::ABSENT_IMAGE};
-use crate::story::{CRASHING_IMAGE, FAILING_COMMAND};
+use crate::story::{CRASHING_DIGEST, CRASHING_IMAGE, FAILING_COMMAND};
 
 /// Four machines, which is below the pool's maximum.
 pub const COST_LIMIT: HourlyCost = HourlyCost(25_000);
@@ -420,5 +420,5 @@ impl SimCluster {
 }
 
 pub(super) fn is_bad(image: &str) -> bool {
-    matches!(image, ABSENT_IMAGE | CRASHING_IMAGE)
+    matches!(image, ABSENT_IMAGE | CRASHING_IMAGE | CRASHING_DIGEST)
 }

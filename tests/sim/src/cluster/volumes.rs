@@ -11,3 +11,4 @@ pub(super) mod operations;
 mod retirements;
 pub(super) mod storage;
 pub(super) mod turns;
+mod updates;

@@ -22,6 +22,8 @@ pub const NETWORK_SHARE: &str = "/nfs";
 pub const FAILING_COMMAND: &str = "false";
 /// An image whose process fails soon after its start.
 pub const CRASHING_IMAGE: &str = "crashing:1";
+pub const CRASHING_DIGEST: &str =
+    "plain:1@sha256:badbadbadbadbadbadbadbadbadbadbadbadbadbadbadbadbadbadbadbadbad0";
 /// The variables that tell a process its version, and the port to listen on.
 pub const VERSION: &str = "VERSION";
 pub const PORT: &str = "PORT";

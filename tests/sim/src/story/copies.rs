@@ -11,6 +11,13 @@ pub struct CopyAction {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateAction {
+    pub crashes: bool,
+    /// The positions count the steps of the rehearsal first.
+    pub interruption: Option<(usize, Interruption)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Interruption {
     CrashLeader,
     Cancel,

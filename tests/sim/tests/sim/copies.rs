@@ -6,7 +6,7 @@ use skein_sim::{Action, CopyAction, Interruption, SimCluster, Step, StoredStory}
 use super::{passed, stride};
 
 /// With this seed, the simulated services leave enough memory for a copy.
-const SITE: &str = r#"{"seed":2,"nodes":3,"reaches":[]}
+pub const SITE: &str = r#"{"seed":2,"nodes":3,"reaches":[]}
 [{"Compose":[{"database":"SavedVolume","media":"Volume","workers":1},{"Up":{"with_tools":false,"accepts_change":false}}]},40]
 ["EnableBackups",90]"#;
 const PURPOSES: [CopyPurpose; 3] = [CopyPurpose::Clone, CopyPurpose::Drill, CopyPurpose::Rehearsal];

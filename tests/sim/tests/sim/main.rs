@@ -10,6 +10,7 @@ mod lost_nodes;
 mod mirrors;
 mod moves;
 mod stored;
+mod updates;
 mod visibility;
 
 use skein_master_state::FeatureLevel;

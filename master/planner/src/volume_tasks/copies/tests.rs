@@ -1,5 +1,7 @@
 //! Examples of clones, drills and rehearsals with dumps and checks. The cluster simulator adds faults.
 
+mod updates;
+
 use skein_common::{
     ClusterId, OperationId, ServiceId, VolumeTaskId,
     instance::{InstancePhase, Slot},
@@ -73,7 +75,7 @@ impl Site {
         let (survey, written) = Default::default();
         let mut site = Self { cluster, survey, written, loaded_late: None, check: Ok(()) };
         site.run_until(|_| false);
-        for service in site.cluster.state.clone().services() {
+        for service in site.cluster.state.clone().services().filter(|one| one.spec.has_local_volumes()) {
             site.save(service.id);
             let saved =
                 change((service.id, Slot::Number(1)), VolumeChange::BackedUp { at: site.cluster.now });

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use skein_common::{
     Revision,
-    instance::{DesiredState, Instance, InstanceCause},
+    instance::{DesiredState, Instance, InstanceCause, InstancePhase},
     service::{ServiceSpec, rollout::Rollout},
 };
 use skein_master_state::{
@@ -114,7 +114,7 @@ impl VolumePlanner {
         let deployment = self.state.deployments(&rehearsal.copy_step()?.target).last()?;
         let is_blamed = match step.work {
             StepWork::Copy(CopyStep::Start(_)) => self.is_blamed(deployment),
-            StepWork::Copy(CopyStep::Check(_)) => !self.has_lost_instances(deployment),
+            StepWork::Copy(CopyStep::Check(_)) => !self.has_failed_node(deployment),
             _ => false,
         };
         is_blamed.then_some(step)
@@ -130,24 +130,30 @@ impl VolumePlanner {
         ids.flat_map(|id| self.state.instances_of(id)).filter(move |one| one.created_revision >= since)
     }
 
-    fn has_lost_instances(&self, deployment: &Deployment) -> bool {
+    /// A node that has been down restarts its containers when it returns.
+    fn has_failed_node(&self, deployment: &Deployment) -> bool {
         let mut instances = deployment.services.iter().flat_map(|one| self.state.instances_of(one.id));
         instances.any(|one| {
-            let matters = one.desired == DesiredState::Run || one.created_revision >= deployment.revision;
-            matters
-                && (self.state.is_out_of_reach(one)
-                    || one.observed.known_cause() == InstanceCause::NodeOutOfMemory)
+            let node = one.node.and_then(|id| self.state.node(id));
+            node.is_some_and(|node| node.liveness_at > deployment.created_at)
+                || (one.desired == DesiredState::Run && self.state.is_out_of_reach(one))
+                || one.observed.known_cause() == InstanceCause::NodeOutOfMemory
         })
     }
 
     /// Whether a failed service had a container that did not work. A lack of room or a failed pull creates none.
     fn is_blamed(&self, deployment: &Deployment) -> bool {
+        let started = InstancePhase::Starting..=InstancePhase::Ready;
         let has_evidence = |service: &Arc<Service>| {
             self.instances_since(service, deployment.revision).any(|one| {
                 let has_exited =
                     one.failed_revision.0 > 0 || (one.service == service.id && one.has_completed());
                 let was_ready = one.has_completed() || one.history.iter().any(|step| step.ready);
-                (one.observed.exit_code.is_some() || !one.observed.container_id.is_empty())
+                let has_run = one.observed.exit_code.is_some()
+                    || !one.observed.container_id.is_empty()
+                    || one.history.iter().any(|step| started.contains(&step.progress.phase));
+                has_run
+                    && one.observed.progress.phase != InstancePhase::Rejected
                     && (has_exited || !was_ready)
             })
         };
@@ -155,7 +161,7 @@ impl VolumePlanner {
         let mut failed = failed.iter().filter_map(|one| self.state.service_by_name(&one.service));
         let mut declared = deployment.declared().filter_map(|one| self.state.service(one.id));
         declared.any(|one| failed_traffic(one).is_some())
-            || (failed.any(has_evidence) && !self.has_lost_instances(deployment))
+            || (failed.any(has_evidence) && !self.has_failed_node(deployment))
     }
 
     /// A server without volumes can migrate any database that it reaches, and a job or step exists to migrate one.

@@ -56,6 +56,8 @@ pub struct ProjectLedger {
     seeded: BTreeSet<String>,
     /// The user adds `--move-home`.
     moves_home: bool,
+    /// The digest that the registry has for the followed tag.
+    pub(in crate::cluster) moved_tag: Option<&'static str>,
 }
 
 impl SimCluster {

@@ -213,6 +213,11 @@ impl SimCluster {
                     self.repository.iter().map(|(backup, _)| backup.clone()).collect(),
                 )
             })
+            .or_else(|| {
+                let latest = self.project.moved_tag?;
+                let backups = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
+                super::updates::decide(&planner, OperationId::from_random(id.get()), latest, backups)
+            })
             .or_else(|| failed.find_map(|(service, slot, _)| planner.accept_data((service, slot)).ok()));
         driver.is_committing = next.is_some();
         next

@@ -13,10 +13,11 @@ use skein_master_planner::volume_tasks::{
 };
 use skein_master_state::{
     CommandKind,
+    owners::has_prefix,
     seal::CopyPurpose,
     storage::{
         copies::CopyStep,
-        operations::{OperationState, StepWork},
+        operations::{OperationState, OperationStep, StepWork},
         volume_tasks::VolumeWork,
     },
     workloads::{
@@ -32,8 +33,12 @@ use crate::{
 };
 
 const COPY: &str = "review";
-const PREFIX: &str = "review_";
 const TTL: Duration = Duration::from_mins(2);
+
+/// The masters name the copy of an update.
+fn is_of_copy(name: &str) -> bool {
+    [COPY.to_owned(), format!("{PROJECT}-rehearsal")].iter().any(|copy| has_prefix(name, copy))
+}
 
 /// What the user has asked the leader for.
 #[derive(Debug, Clone, Copy)]
@@ -87,22 +92,31 @@ impl SimCluster {
             let Some((_, kind)) = interruption.take_if(|(position, _)| has_begun(*position)) else {
                 continue;
             };
-            self.count_event("CopyInterrupted");
-            match kind {
-                Interruption::CrashLeader => self.crash_leader(),
-                Interruption::Cancel => self.call_about_copy(CopyCall::Cancel(id))?,
-                Interruption::PowerOff => {
-                    let mut steps = operation.steps.iter();
-                    let node = steps
-                        .find(|step| matches!(step.work, StepWork::Copy(CopyStep::Restore { .. })))?
-                        .node;
-                    let node = self.nodes.iter().position(|one| Some(one.id) == node)?;
-                    let line = self.perform_on_node(node, NodeAction::PowerOff { seconds: 50 })?;
-                    self.narrate(&line);
-                }
-            }
+            self.interrupt_copy(kind, id, &operation.steps)?;
         }
         None
+    }
+
+    pub(super) fn interrupt_copy(
+        &mut self,
+        kind: Interruption,
+        id: OperationId,
+        steps: &[OperationStep],
+    ) -> Option<()> {
+        self.count_event("CopyInterrupted");
+        match kind {
+            Interruption::CrashLeader => self.crash_leader(),
+            Interruption::Cancel => self.call_about_copy(CopyCall::Cancel(id))?,
+            Interruption::PowerOff => {
+                let mut steps = steps.iter();
+                let node =
+                    steps.find(|step| matches!(step.work, StepWork::Copy(CopyStep::Restore { .. })))?.node;
+                let node = self.nodes.iter().position(|one| Some(one.id) == node)?;
+                let line = self.perform_on_node(node, NodeAction::PowerOff { seconds: 50 })?;
+                self.narrate(&line);
+            }
+        }
+        Some(())
     }
 
     fn call_about_copy(&mut self, call: CopyCall) -> Option<()> {
@@ -111,10 +125,10 @@ impl SimCluster {
     }
 
     /// Neither a container nor a restore of the copy may write outside its own volumes.
-    fn check_copy_writes(&mut self) {
+    pub(super) fn check_copy_writes(&mut self) {
         let mut written = Vec::new();
         for engine in self.nodes.iter().map(|node| &node.engine) {
-            let own = engine.processes().filter(|(_, one)| one.service_name.starts_with(PREFIX));
+            let own = engine.processes().filter(|(_, one)| is_of_copy(&one.service_name));
             let directories = own.filter_map(|(id, _)| engine.directory(id));
             written.extend(directories.filter(|one| !one.is_read_only).map(|one| one.name));
         }
@@ -124,14 +138,14 @@ impl SimCluster {
             }
         }
         self.coverage.check(Promise::DataIsKept);
-        if let Some(name) = written.into_iter().find(|name| !name.starts_with(PREFIX)) {
+        if let Some(name) = written.into_iter().find(|name| !is_of_copy(name)) {
             self.violate(Promise::DataIsKept, format!("the copy writes to {name}"));
         }
     }
 
     fn volumes_with_prefix(&self) -> BTreeSet<String> {
         let all = self.nodes.iter().flat_map(|node| node.engine.disk.keys());
-        all.filter(|name| name.starts_with(PREFIX)).cloned().collect()
+        all.filter(|name| is_of_copy(name)).cloned().collect()
     }
 
     /// The ledger objects if the leader deletes the data of any other volume.
@@ -164,7 +178,7 @@ impl SimCluster {
         let state = &self.raft.state;
         let recorded = state.volumes().all_data().map(|(_, one)| one.source.clone());
         let names = state.services().map(|one| one.spec.name.clone()).chain(recorded);
-        let left = names.chain(self.volumes_with_prefix()).find(|name| name.starts_with(PREFIX));
+        let left = names.chain(self.volumes_with_prefix()).find(|name| is_of_copy(name));
         left.or_else(|| Some(state.seals().next()?.stack.clone()))
             .map(|name| format!("{name} remains of a copy"))
     }
