@@ -17,7 +17,7 @@ use super::{Command, CommandKind, Plan, RecoveryCommand, RolloutVerdict};
 use crate::{
     access::AccessCommand,
     feature_level::FeatureLevel,
-    maintenance::MaintenanceCommand,
+    maintenance::MaintenanceCommand::Queue,
     storage::{
         data_locations::DataCommand,
         operations::{Operation, OperationKind},
@@ -31,9 +31,8 @@ pub fn required_level(command: &Command) -> FeatureLevel {
     let Command { request: _, at: _, actor: _, kind } = command;
     match kind {
         // These two lead to the floor.
-        CommandKind::FormCluster { id: _, level: _, routed: _ } | CommandKind::RaiseLevel { level: _ } => {
-            FeatureLevel::FIRST
-        }
+        CommandKind::FormCluster { id: _, level: _, routed: _ } => FeatureLevel::FIRST,
+        CommandKind::RaiseLevel { level: _ } => FeatureLevel::FIRST,
         CommandKind::CreateService { id: _, spec }
         | CommandKind::UpdateService { id: _, expected: _, spec } => level_of_spec(spec),
         CommandKind::RunOneOff { id: _, run: _, one_off } => {
@@ -48,9 +47,7 @@ pub fn required_level(command: &Command) -> FeatureLevel {
             effects.iter().map(level_of_effect).chain(work).fold(FeatureLevel::FLOOR, Ord::max)
         }
         CommandKind::ConfigureCluster { expected: _, config } => level_of_backups(&config.volume_backups),
-        CommandKind::Maintenance(MaintenanceCommand::Queue { options, .. }) if options.move_data => {
-            FeatureLevel::EIGHTH
-        }
+        CommandKind::Maintenance(Queue { options, .. }) if options.move_data => FeatureLevel::EIGHTH,
         CommandKind::Plan(plan) => level_of_plan(plan),
         CommandKind::AbandonNode { id: _, expected: _ }
         | CommandKind::ControlRollout { control: RolloutControl::Revert { .. }, .. }
