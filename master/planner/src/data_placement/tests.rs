@@ -10,7 +10,7 @@ use skein_common::{
     placement::{Affinity, AffinityKind, TopologyKey},
     service::{
         ANONYMOUS_RETENTION, DATA_GROUP_LABEL, DataPolicy, Mount, MountKind, MountOptions, OneOff,
-        STACK_LABEL,
+        PortPublishing, STACK_LABEL,
     },
 };
 use skein_master_state::{

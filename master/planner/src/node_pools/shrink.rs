@@ -13,9 +13,7 @@ use skein_common::{
 };
 use skein_master_state::state::ClusterState;
 
-use super::{
-    NodeOperation, PoolFacts, booting, drain, inspect, is_held, load, quiet_period, trial::PlacementTrial,
-};
+use super::{NodeOperation, PoolFacts, booting, drain, inspect, is_held, load, trial::PlacementTrial};
 use crate::disruption::{Blocker, Obstacle, Purpose};
 
 /// Maximum number of concurrent node removals per pool.

@@ -21,7 +21,7 @@
 mod fallback;
 
 use skein_common::{
-    instance::Slot,
+    instance::{Instance, Slot},
     node::{Availability, Liveness},
     service::{UpdateOrder, rollout::Rollout},
 };

@@ -9,7 +9,7 @@ use std::{fmt, rc::Rc};
 
 use skein_common::{
     node::{Availability, Liveness},
-    placement::{TopologyKey, constraint::Constraint},
+    placement::TopologyKey,
     resources::ResourceKind,
     service::{PortPublishing, Protocol},
 };

@@ -1,6 +1,9 @@
 //! Tests of what keeps a service from starting on a node.
 
-use skein_common::image::{BlobDigest, ImageBlob, ImageManifest};
+use skein_common::{
+    image::{BlobDigest, ImageBlob, ImageManifest},
+    service::PortPublishing,
+};
 use skein_master_state::{
     CommandKind, FeatureLevel,
     testing::{node, publishing, with_image},

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use proptest::{collection::vec, prelude::*};
 use skein_common::{
     ServiceId,
-    cluster::{ClusterConfig, RebalanceGoal},
+    cluster::{ClusterConfig, RebalanceConfig, RebalanceGoal},
     node::NodeDescription,
     placement::{PlacementStrategy as Taste, TopologySpread},
     service::{Mount, MountKind, MountOptions, PortPublishing, UpdateOrder},
