@@ -277,7 +277,7 @@ fn spawn_checks(
     if config.data_dir.is_some() {
         let (runtime, checks) = (Arc::clone(runtime), checks.clone());
         let monitoring = async move {
-            disk_health::monitor_disk(&*runtime, |fault| *checks.disk_fault.lock() = fault).await
+            disk_health::monitor_disk(&*runtime, |fault| *checks.disk_fault.lock() = fault).await;
         };
         tracker.spawn(stop.clone().run_until_cancelled_owned(monitoring).boxed());
     }

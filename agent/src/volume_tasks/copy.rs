@@ -105,9 +105,9 @@ pub(super) async fn restore(
     let written = written.await;
     // Remove the volume before reporting the failure, so that the copy can be retried immediately.
     if written.is_ok() {
-        undo.disarm()
+        undo.disarm();
     } else {
-        undo.run().await
+        undo.run().await;
     }
     written
 }

@@ -32,8 +32,10 @@ const BLOCK: u64 = 512;
 /// A directory and its inode, which a restore replaces.
 type Content = (PathBuf, u64);
 
-/// The latest size of each large volume, and the channel that wakes its thread.
-static LARGE: Mutex<BTreeMap<Content, (Option<u64>, SyncSender<()>)>> = Mutex::new(BTreeMap::new());
+/// The latest size of a large volume, and the channel that wakes its thread.
+type Followed = (Option<u64>, SyncSender<()>);
+
+static LARGE: Mutex<BTreeMap<Content, Followed>> = Mutex::new(BTreeMap::new());
 static MEASURED: Condvar = Condvar::new();
 
 /// `None` = it is unreadable, or its first measurement outlasts the deadline. Blocks.

@@ -80,10 +80,13 @@ pub(super) async fn while_frozen(
     Ok(done.map(|()| began.elapsed()).filter(|pause| *pause < limit))
 }
 
+/// The number of backups that need a writer frozen, and its one freeze.
+type Claims = (usize, Arc<OnceCell<()>>);
+
 /// Backups in a shared pause can have the same writer. The first one freezes it, and the last one thaws it.
 #[derive(Default)]
 pub(super) struct FrozenWriters {
-    claims: Mutex<BTreeMap<String, (usize, Arc<OnceCell<()>>)>>,
+    claims: Mutex<BTreeMap<String, Claims>>,
     /// Serializes writes of the file.
     writing: tokio::sync::Mutex<()>,
 }

@@ -151,7 +151,7 @@ impl LogLineSplitter {
         let (at, rest) = split_time(frame.into_bytes());
         let mut rest = if is_terminal { strip_chunk_timestamps(rest) } else { rest };
         let mut push = |at, line| {
-            self.ready.extend((at >= self.since).then_some(LogLine { stderr: is_stderr, at, line }))
+            self.ready.extend((at >= self.since).then_some(LogLine { stderr: is_stderr, at, line }));
         };
         while !rest.is_empty() {
             if to.bytes.is_empty() {
