@@ -32,7 +32,7 @@ use self::{home::HomeDeclarations, project_paths::ProjectPath, relations::Relati
 use super::{
     diagnostic::{Diagnostic, DiagnosticReport, Severity, SourcePosition},
     document,
-    field::Field,
+    field::{Field, Section},
     input::{ComposeInput, ProjectOptions},
     keys, service,
     yaml::{YamlNode, YamlValue},
@@ -228,8 +228,10 @@ pub(crate) const fn file_context<'a>(
     }
 }
 
-const AVAILABILITY: &[(&str, ServiceAvailability)] =
-    &[("standard", ServiceAvailability::Standard), ("high", ServiceAvailability::High)];
+fn availability(extension: &Section<'_>, report: &mut DiagnosticReport) -> Option<ServiceAvailability> {
+    let choices = [("standard", ServiceAvailability::Standard), ("high", ServiceAvailability::High)];
+    extension.choice("availability", &choices, report)
+}
 
 fn read_into(
     input: &ComposeInput<'_>,
@@ -268,10 +270,7 @@ fn read_into(
         volumes: &volumes,
         configs: &configs,
         networks: &networks,
-        availability: extension
-            .as_ref()
-            .and_then(|top| top.choice("availability", AVAILABILITY, report))
-            .unwrap_or_default(),
+        availability: extension.as_ref().and_then(|top| availability(top, report)).unwrap_or_default(),
         updates: extension.and_then(|top| service::extension::updates::read(&top.get("updates")?, report)),
     };
     let mut services: Vec<StackService> = services

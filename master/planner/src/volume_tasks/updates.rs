@@ -68,12 +68,9 @@ fn is_rate_limited(tag: &FollowedTag) -> bool {
 }
 
 fn next_lookup(tag: &FollowedTag) -> Option<Timestamp> {
-    let doublings =
-        tag.failures.checked_sub(1).map(|count| count.min(8) + 2 * u32::from(is_rate_limited(tag)));
-    Some(
-        tag.checked_at?
-            + doublings.map_or(LOOKUP_INTERVAL, |count| LOOKUP_INTERVAL.min(LOOKUP_BACKOFF * (1 << count))),
-    )
+    let doublings = tag.failures.saturating_sub(1).min(8) + 2 * u32::from(is_rate_limited(tag));
+    let delay = if tag.failures == 0 { LOOKUP_INTERVAL } else { LOOKUP_BACKOFF * (1 << doublings) };
+    Some(tag.checked_at? + delay.min(LOOKUP_INTERVAL))
 }
 
 fn data_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
@@ -106,10 +103,8 @@ impl VolumePlanner {
                     tag.updates.retain(|one| one.reference == latest || !one.state.is_pending());
                     if known.len() > 1 && tag.updates.iter().all(|one| one.reference != latest) {
                         let (reference, first_seen_at, changed_at) = (latest.to_owned(), self.now, self.now);
-                        tag.updates.insert(
-                            0,
-                            ImageUpdate { reference, first_seen_at, changed_at, ..Default::default() },
-                        );
+                        let new = ImageUpdate { reference, first_seen_at, changed_at, ..Default::default() };
+                        tag.updates.insert(0, new);
                         tag.updates.truncate(KEPT_UPDATES);
                     }
                     (tag.latest, tag.known, tag.failures, tag.error) =
@@ -118,9 +113,8 @@ impl VolumePlanner {
             }
             VolumeEffect::Followed(Arc::new(tag))
         };
-        self.record(
-            self.state.followed_tags().into_iter().filter(|tag| tag.tag == name).map(record).collect(),
-        )
+        let tags = self.state.followed_tags().into_iter().filter(|tag| tag.tag == name);
+        self.record(tags.map(record).collect())
     }
 
     /// Otherwise a user may have deployed a newer digest than the recorded one, which would be a downgrade.
@@ -147,8 +141,16 @@ impl VolumePlanner {
         let own = self.state.followers(tag).find_map(|service| {
             let (name, policy) = (&service.spec.name, service.spec.image_updates.as_ref()?);
             let due = update.first_seen_at + policy.min_age;
+            let good = self.state.deployments(&tag.stack).iter().filter(|one| one.is_good());
+            let is_return = service.spec.container.image != update.reference
+                && good
+                    .flat_map(|one| &one.services)
+                    .any(|one| one.id == service.id && one.spec.container.image == update.reference);
             let reason = match policy.is_automatic {
                 false => format!("{name} has updates: notify"),
+                true if is_return => {
+                    format!("{name} has run it before, and its data may have been migrated since")
+                }
                 true if self.now < due => format!("it reaches its minimum age at {due}"),
                 true if !policy.is_open(self.now) => format!("{name} is outside its schedule"),
                 true => return None,
@@ -196,7 +198,7 @@ impl VolumePlanner {
     }
 
     /// The deployment of the services that do not run the tag's digest.
-    fn release(&self, tag: &FollowedTag, own: Option<OperationId>) -> Result<DeployStack, String> {
+    fn update_deployment(&self, tag: &FollowedTag, own: Option<OperationId>) -> Result<DeployStack, String> {
         self.obstacle_to_update(tag, own).map_or(Ok(()), Err)?;
         let latest =
             self.state.deployments(&tag.stack).last().map(|one| one.info.clone()).unwrap_or_default();
@@ -227,7 +229,7 @@ impl VolumePlanner {
     /// # Errors
     /// Why the update cannot start now.
     pub fn rehearsal_for(&self, request: &UpdateRequest) -> Result<Option<CopyRequest>, String> {
-        let (release, stack) = (Some(self.release(&request.tag, None)?), &request.tag.stack);
+        let (release, stack) = (Some(self.update_deployment(&request.tag, None)?), &request.tag.stack);
         let key = OperationKey { id: OperationId::from_random(mix(request.key.id.get())), fingerprint: 0 };
         let is_needed =
             !request.skips_rehearsal && self.state.services_of_stack(stack).any(|one| self.has_data(one));
@@ -359,16 +361,14 @@ impl VolumePlanner {
                 Err("the tag has moved again".to_owned())
             }
             (UpdateState::Updating, None) => {
-                let deploy =
-                    DeployStack { unchanged_since: Some(since), ..self.release(tag, Some(operation.id))? };
+                let deploy = DeployStack {
+                    unchanged_since: Some(since),
+                    ..self.update_deployment(tag, Some(operation.id))?
+                };
                 let deployment = self.state.deployments(&tag.stack).last().map(|latest| latest.number + 1);
                 let backup_at = operation.steps.iter().filter_map(|step| step.backup()?.created_at).max();
-                let record = self.set_state(
-                    tag,
-                    ImageUpdate { deployment, backup_at, ..update.clone() },
-                    update.state,
-                    "",
-                );
+                let attempt = ImageUpdate { deployment, backup_at, ..update.clone() };
+                let record = self.set_state(tag, attempt, update.state, "");
                 self.try_effects(vec![VolumeEffect::DeployUpdate(Arc::new(deploy)), record])
                     .map(StepStart::Begin)
             }

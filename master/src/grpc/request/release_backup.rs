@@ -83,7 +83,7 @@ pub(super) fn check_data_is_ready(state: &ClusterState, command: &CommandKind) -
                  or run skein stack rollback {}",
                 spec.name, deploy.stack
             );
-            return Err(Rejection::FailedPrecondition { message, precondition: Precondition::Immutable });
+            return Err(Rejection::FailedPrecondition { message, precondition: Precondition::StalePlan });
         }
         CommandKind::DeployStack(deploy) => &deploy.stack,
         CommandKind::ControlStack(command)

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use skein_common::{
     Revision,
     instance::{DesiredState, Instance, InstanceCause, InstancePhase},
-    service::{ServiceSpec, rollout::Rollout},
+    service::{ServiceSpec, traffic::TRAFFIC_WATCH},
 };
 use skein_master_state::{
     state::Service,
+    status::consecutive_failures,
     storage::{
         copies::CopyStep,
         operations::{Operation, OperationState, OperationStep, StepWork},
@@ -31,10 +32,8 @@ use crate::{
     volume_tasks::{Transition, VolumePlanner, copies::tail},
 };
 
-fn failed_traffic(service: &Service) -> Option<String> {
-    let judgment = service.rollout.as_ref().filter(|one| one.is_update).and_then(Rollout::failed_traffic)?;
-    Some(format!("{}: {judgment}", service.spec.name))
-}
+/// A service without a health check is ready immediately, and may exit only after its rollout.
+const MAX_EXITS: u32 = 3;
 
 impl VolumePlanner {
     pub(in crate::volume_tasks) fn follow_updates(&self) -> Option<Transition> {
@@ -57,16 +56,20 @@ impl VolumePlanner {
         let deployment = update.deployment.and_then(|number| state.deployment(&tag.stack, number));
         let works = || {
             state.deployments(&tag.stack).last().is_some_and(|latest| latest.is_good())
-                && running.iter().all(|one| !one.has_failed(state) && failed_traffic(one).is_none())
+                && running.iter().all(|one| {
+                    !(one.has_failed(state) || self.keeps_exiting(one)) && self.late_failure(one).is_none()
+                })
         };
         match (update.state, deployment) {
-            (Updating, None) => self.review_preparation(tag, update),
+            (Updating, _) if update.deployment.is_none() => self.review_preparation(tag, update),
             (Updating, Some(one)) if one.result.outcome == DeploymentOutcome::Failed => {
                 Some(self.fail_update(tag, update, one, &one.result.reason))
             }
             // A user who supersedes the deployment keeps its digest, or replaces it.
-            (Updating, Some(one)) if !one.is_in_progress() => set(Applied, ""),
-            (Applied, Some(one)) if let Some(cause) = running.iter().find_map(|one| failed_traffic(one)) => {
+            (Updating, one) if one.is_none_or(|one| !one.is_in_progress()) => set(Applied, ""),
+            (Applied, Some(one))
+                if let Some(cause) = running.iter().find_map(|one| self.late_failure(one)) =>
+            {
                 Some(self.fail_update(tag, update, one, &cause))
             }
             (Applied, _) if running.is_empty() && is_wanted => {
@@ -85,6 +88,22 @@ impl VolumePlanner {
             }
             _ => None,
         }
+    }
+
+    fn keeps_exiting(&self, service: &Service) -> bool {
+        self.state.instances_of(service.id).any(|one| one.is_live() && consecutive_failures(one) >= MAX_EXITS)
+    }
+
+    /// How the image of an update fails, apart from its rollout.
+    fn late_failure(&self, service: &Service) -> Option<String> {
+        let rollout = service.rollout.as_ref().filter(|one| one.is_update)?;
+        let is_watched = !rollout.is_in_progress() && self.now < rollout.changed_at + TRAFFIC_WATCH;
+        let exits = is_watched && self.keeps_exiting(service);
+        let cause = rollout
+            .failed_traffic()
+            .map(ToString::to_string)
+            .or(exits.then(|| "it keeps exiting".to_owned()));
+        Some(format!("{}: {}", service.spec.name, cause?))
     }
 
     /// Follows an attempt that has not reached production.
@@ -160,7 +179,7 @@ impl VolumePlanner {
         let failed = failures(&deployment.result);
         let mut failed = failed.iter().filter_map(|one| self.state.service_by_name(&one.service));
         let mut declared = deployment.declared().filter_map(|one| self.state.service(one.id));
-        declared.any(|one| failed_traffic(one).is_some())
+        declared.any(|one| self.late_failure(one).is_some())
             || (failed.any(has_evidence) && !self.has_failed_node(deployment))
     }
 

@@ -196,6 +196,29 @@ fn traffic_rejects_an_applied_update() {
 }
 
 #[test]
+fn an_update_that_starts_to_crash_after_its_rollout_is_rolled_back() {
+    let mut site = Site::following(web(|_| {}), false);
+    let id = site.start_update().unwrap();
+    site.finish(id);
+    let instance = site.cluster.live(site.web().id).remove(0).id;
+    for _ in 0..3 {
+        site.cluster.report_crash(instance, "exited with code 1", HOUR);
+    }
+    let next = site.lead().unwrap();
+    site.commit(next);
+    assert_eq!((site.update().state, site.web().spec.container.image.clone()), (Rejected, image('a')));
+}
+
+#[test]
+fn a_tag_that_returns_to_a_replaced_digest_waits_for_a_user() {
+    let mut site = Site::following(web(|_| {}), false);
+    let id = site.start_update().unwrap();
+    site.finish(id);
+    site.look_up('a');
+    assert!(site.reason_to_wait().contains("has run it before"));
+}
+
+#[test]
 fn a_failure_that_says_nothing_about_the_image_postpones_the_update() {
     let cancel = |site: &mut Site, id| site.commit(site.planner().cancel_operation(id, "canceled").unwrap());
     let deploy =
