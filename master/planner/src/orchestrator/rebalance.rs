@@ -52,7 +52,8 @@ pub(super) fn advance(draft: &mut PlanDraft<'_>, scope: &PlanScope) {
         Some(_) if draft.is_busy() => {}
         Some(run) => advance_run(draft, run),
         None if config.enabled() && *scope == PlanScope::All => {
-            if !draft.waits_until(settings.rebalanced_at + config.interval()) {
+            let due = settings.rebalanced_at + config.interval();
+            if !draft.waits_until(due) {
                 let cause = format!("every {} s", config.interval().as_secs());
                 draft.plan.rebalance = Some(RebalanceStep::Begin { cause });
             }
