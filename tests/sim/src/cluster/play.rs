@@ -14,7 +14,7 @@ use super::{
 use crate::{
     promise::Promise,
     story::{
-        AUTOSCALED, Action, Conditions, Defect, NodeAction, STACK, ServiceAction, Story, listen_on,
+        AUTOSCALED, Action, App, Conditions, Defect, NodeAction, STACK, ServiceAction, Story, listen_on,
         migration, set_version,
     },
 };
@@ -111,15 +111,7 @@ impl SimCluster {
     fn perform(&mut self, action: Action) -> Option<String> {
         Some(match action {
             Action::Deploy(app) if self.user.expected.contains_key(app.name) => return None,
-            Action::Deploy(app) => {
-                let mut spec = app.spec();
-                spec.autoscale = (app.name == AUTOSCALED).then(|| Box::new(autoscale::policy()));
-                listen_on(&mut spec, 80);
-                self.admit_mirror(&spec)?;
-                self.apps.insert(app.name, app);
-                self.ask(UserCommand::Create(Arc::new(spec)));
-                format!("deploy {app}")
-            }
+            Action::Deploy(app) => self.deploy_new(app)?,
             Action::Service(name, action) => self.perform_on_service(name, action)?,
             Action::Node(number, action) => self.perform_on_node(self.select_machine(number), action)?,
             Action::Pool(min) => {
@@ -181,6 +173,16 @@ impl SimCluster {
                 format!("roll back {STACK}")
             }
         })
+    }
+
+    fn deploy_new(&mut self, app: App) -> Option<String> {
+        let mut spec = app.spec();
+        spec.autoscale = (app.name == AUTOSCALED).then(|| Box::new(autoscale::policy()));
+        listen_on(&mut spec, 80);
+        self.admit_mirror(&spec)?;
+        self.apps.insert(app.name, app);
+        self.ask(UserCommand::Create(Arc::new(spec)));
+        Some(format!("deploy {app}"))
     }
 
     fn reclaim(&mut self, count: usize) -> Option<String> {
