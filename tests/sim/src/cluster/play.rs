@@ -168,11 +168,13 @@ impl SimCluster {
             Action::RemoveMachine(number) => self.remove_machine(number)?,
             Action::Snapshot { machine, restarts_agent } => self.take_snapshot(machine, restarts_agent)?,
             Action::RevertMachine => self.revert_machine()?,
-            Action::RollBackStack => {
-                self.start_stack_client(None);
-                format!("roll back {STACK}")
-            }
+            Action::RollBackStack => self.roll_back_stack(),
         })
+    }
+
+    fn roll_back_stack(&mut self) -> String {
+        self.start_stack_client(None);
+        format!("roll back {STACK}")
     }
 
     fn deploy_new(&mut self, app: App) -> Option<String> {

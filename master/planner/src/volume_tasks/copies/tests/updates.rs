@@ -19,6 +19,8 @@ use skein_master_state::{
 use super::*;
 use crate::{deployments::rollback, testing::replicated, volume_tasks::updates::UpdateRequest};
 
+type Fault = fn(&mut Site, OperationId);
+
 const HOUR: Duration = Duration::from_hours(1);
 
 fn image(digit: char) -> String {
@@ -239,7 +241,7 @@ fn a_failure_that_says_nothing_about_the_image_postpones_the_update() {
         let next = site.lead().unwrap();
         site.commit(next);
     };
-    let faults: [(fn(&mut Site, OperationId), _); 3] =
+    let faults: [(Fault, _); 3] =
         [(cancel, "canceled"), (deploy, "was changed concurrently"), (lack_room, "no room")];
     for (fault, reason) in faults {
         let mut site = Site::following(web(|_| {}), true);
