@@ -40,7 +40,7 @@ pub(super) fn start(runners: Vec<Runner>, leader: &ErasedArc<LeaderServices>, pr
         let effects = Effects { leader: leader.clone(), context, providers, events: sender };
         let driver = Driver {
             leader: leader.clone(),
-            effects: effects,
+            effects,
             events,
             feed: None,
             applied: leader.sessions.store.changed(),

@@ -19,7 +19,7 @@ use skein_master_consensus::store::{
 use skein_master_state::ClusterState;
 use skein_proto::v1::ChangeType;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::{OwnedSemaphorePermit, watch},
     time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
