@@ -267,6 +267,7 @@ mod tests {
 
     use futures_util::StreamExt as _;
     use skein_master_consensus::raft::feed::FeedSource;
+    use tokio::sync::Semaphore;
     use tonic::Code;
     use tonic_types::StatusExt as _;
 
