@@ -133,7 +133,7 @@ pub async fn run(app: &App, command: Command) -> Result<()> {
         Command::Image(command) => image::run(app, command).await,
         Command::Node(command) => node::run(app, command).await,
         Command::Pool(command) => pool::run(app, command).await,
-        Command::Logs(args) => logs::run(app, args).await,
+        Command::Logs(args) => Box::pin(logs::run(app, args)).await,
         Command::Config(command) => config::run(app, command).await,
         Command::Instance(command) => instance::run(app, command).await,
         Command::Exec(args) => exec::run(app, args).await,

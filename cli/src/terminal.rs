@@ -13,7 +13,7 @@ use std::{
 
 use rustix::io::Errno;
 use skein_common::Timestamp;
-use skein_output::{self as output, OutputFormat, TableRow, text};
+use skein_output::{self as output, OutputFormat, TableRow};
 use tokio::{io::Interest, net::unix::pipe};
 
 pub struct Terminal {

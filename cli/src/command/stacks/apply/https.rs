@@ -67,7 +67,7 @@ pub async fn agree_to_terms(app: &App, stack: &Stack, has_flag: bool) -> Result<
     acme.agree = Some(true);
     match app.api.set_cluster_config(config, &known.etag).await {
         Err(failure) if failure.is_denied() => {
-            app.warn("only an operator can accept the certificate authority's terms")
+            app.warn("only an operator can accept the certificate authority's terms");
         }
         result => drop(result?),
     }

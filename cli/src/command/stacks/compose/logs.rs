@@ -37,7 +37,7 @@ pub async fn run(app: &App, project: &Project, LogsArgs { names, index, options 
         (None, _) => show(app, project, &names, &options).await,
         (Some(index), [key]) => {
             let target = format!("{}.{index}", project.service_name(key));
-            logs::run(app, logs::LogsArgs { target, options }).await
+            Box::pin(logs::run(app, logs::LogsArgs { target, options })).await
         }
         (Some(_), _) => Err(usage!("--index requires exactly one service")),
     }
