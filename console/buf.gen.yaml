@@ -38,6 +38,7 @@ inputs:
       - skein.v1.ConsoleService.StartSession
       - skein.v1.ConsoleService.WatchCluster
       - skein.v1.EventService.ListEvents
+      - skein.v1.ImageService.ListImageUpdates
       - skein.v1.ImageService.ListImages
       - skein.v1.ImageService.ResolveImage
       - skein.v1.InstanceService.Exec
@@ -57,6 +58,7 @@ inputs:
       - skein.v1.OperationService.ListOperations
       - skein.v1.OperationService.DrainNode
       - skein.v1.OperationService.RestoreNode
+      - skein.v1.OperationService.UpdateImages
       - skein.v1.PoolService.ListPoolHistory
       - skein.v1.PoolService.ListPools
       - skein.v1.SecretService.DeleteSecret
