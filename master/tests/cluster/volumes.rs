@@ -335,8 +335,7 @@ async fn replica_is_backed_up_and_restored_on_another_node() {
     let listed: Vec<_> = listed.volumes.iter().map(|one| (&one.node, one.last_backup_at.is_some())).collect();
     let other = if home == "n1" { "n2" } else { "n1" }.to_owned();
     assert!(listed.contains(&(&home, true)) && listed.contains(&(&other, false)), "{listed:?}");
-    let remove =
-        v1::RemoveVolumeRequest { node: home.clone(), name: "data".to_owned(), ..Default::default() };
+    let remove = v1::RemoveVolumeRequest { node: home.clone(), name: "data".into(), ..Default::default() };
     let refused = volumes.remove_volume(remove.clone()).await.unwrap_err();
     assert!(refused.message().contains("holds data for db.1"), "{refused}");
 

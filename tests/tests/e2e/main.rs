@@ -227,6 +227,13 @@ fn network_mode_tests(suffix: &str, setup: fn() -> DeploymentSetup) -> Vec<Machi
 
 fn slow_project_tests() -> Vec<MachineTest> {
     tests![
+        manual::project_recovery::one_machine_is_repaired_in_place,
+        manual::project_recovery::one_machine_is_rebuilt,
+        manual::project_recovery::three_machines_survive_the_loss_of_masters_and_nodes,
+        manual::project_recovery::a_project_outlives_two_homes,
+        manual::project_recovery::three_machines_are_rebuilt,
+        manual::project_recovery::three_commands_rebuild_a_site_from_its_bucket,
+        manual::project_recovery::machines_return_from_snapshots_and_clones_stop,
         projects::project_data_is_imported_and_survives_a_clone_and_a_prune,
         projects::every_command_reads_a_project_as_compose_does,
         projects::docker_compose_prints_the_recorded_session,
@@ -267,13 +274,6 @@ fn slow_tests() -> Vec<MachineTest> {
         manual::api::grpcurl_deploys_stops_and_removes_a_project,
         existing_data::a_node_with_an_anonymous_volume_leaves_as_advised,
         manual::migration::wordpress_is_taken_over_moved_and_handed_back,
-        manual::project_recovery::one_machine_is_repaired_in_place,
-        manual::project_recovery::one_machine_is_rebuilt,
-        manual::project_recovery::three_machines_survive_the_loss_of_masters_and_nodes,
-        manual::project_recovery::a_project_outlives_two_homes,
-        manual::project_recovery::three_machines_are_rebuilt,
-        manual::project_recovery::three_commands_rebuild_a_site_from_its_bucket,
-        manual::project_recovery::machines_return_from_snapshots_and_clones_stop,
         outages::site::a_rolling_reboot_behind_haproxy_loses_nothing,
         outages::site::power_losses_behind_keepalived_lose_no_row,
         outages::site::postgres_replaces_a_member_and_restores_into_an_empty_stack,

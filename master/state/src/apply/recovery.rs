@@ -73,7 +73,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
         }
         RecoveryCommand::ConfirmTokens => Arc::make_mut(&mut step.state.access).suspended_tokens.clear(),
         RecoveryCommand::ResumeBackups => {
-            step.put_settings(ClusterSettings { may_share_backups: false, ..settings })
+            step.put_settings(ClusterSettings { may_share_backups: false, ..settings });
         }
         RecoveryCommand::ResetTime { to } if *to >= step.state.time => {}
         RecoveryCommand::ResetTime { to } => reset_time(step, *to),
