@@ -94,12 +94,11 @@ fn write_ratios(
         for (resource, used, whole) in
             [("cpu", usage.cpu_millis, whole.cpu_millis), ("memory", usage.memory_bytes, whole.memory_bytes)]
         {
-            samples.ratio(
-                "skein_instance_usage_ratio",
-                &labels.with("resource", resource).with("of", of),
-                used,
-                whole,
-            );
+            // Most instances have no reservation or limit, and their labels are costly to build.
+            if whole > 0 {
+                let labels = labels.with("resource", resource).with("of", of);
+                samples.ratio("skein_instance_usage_ratio", &labels, used, whole);
+            }
         }
     }
 }
