@@ -14,7 +14,7 @@ use skein_common::{
     resources::ResourceKind,
     service::{DependencyCondition, ServiceSpec},
 };
-use skein_master_state::{sleep::declared_obstacle, state::ClusterState};
+use skein_master_state::{FeatureLevel, sleep::declared_obstacle, state::ClusterState};
 
 /// Few instances start serving faster than this.
 const LEAST_HOLD: Duration = Duration::from_secs(10);
@@ -26,6 +26,9 @@ pub fn spec_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     dependencies(state, spec, &mut words);
     sleep(spec, &mut words);
     routes(state, spec, &mut words);
+    if spec.image_updates.is_some() && state.level() < FeatureLevel::EIGHTH {
+        words.push("spec: new digests are not reported until you deploy again after the upgrade".to_owned());
+    }
     words.extend(crate::data_placement::proxy_backends::warning(state, spec));
     // One node that can run the service rules out every warning, and that is usually the first.
     let can_run = |node: &Node| {

@@ -12,6 +12,7 @@ use skein_common::{
     placement::constraint::Constraint,
     service::image_reference_error,
 };
+use skein_master_planner::volume_tasks::updates::kept_image;
 use skein_master_state::{
     ClusterState, CommandKind,
     authorization::authorize_images,
@@ -87,6 +88,9 @@ impl ImageService for Api {
             }
         };
         let ResolveImageRequest { stack, image, remember, .. } = request;
+        if !remember && let Some((reference, error)) = kept_image(&state, &stack, &response.reference) {
+            response = ResolveImageResponse { reference, error, on_nodes: true, ..Default::default() };
+        }
         if remember && response.reference.contains('@') {
             let command = ImageCommand::Remember { stack, reference: response.reference.clone() };
             WriteOptions::default().run(&self.store, CommandKind::Image(command)).await?;

@@ -33,9 +33,8 @@ impl LeaderVolumes {
 
     /// Records the tag's digest, or returns why that is unknown.
     pub async fn look_up(self: &Arc<Self>, tag: &FollowedTag) -> Option<String> {
-        let spec = self.store.snapshot().followers(tag).next()?.spec.clone();
-        let found =
-            self.holders.images.resolve(&tag.tag, &spec.placement.constraints, TagSource::Registry).await;
+        let constraints = self.planner().lookup_constraints(tag);
+        let found = self.holders.images.resolve(&tag.tag, &constraints, TagSource::Registry).await;
         let result = match (found.reference.as_str(), found.error.as_str()) {
             ("", "") => Err("no node is ready to query the registry"),
             ("", error) => Err(error),

@@ -12,10 +12,13 @@ use skein_common::{
     OperationId, Revision, Timestamp,
     cause::RegistryRefusal,
     image::registry,
+    node::Liveness,
+    placement::constraint::Constraint,
     random::mix,
     service::{Mount, ServiceSpec, Storage, traffic::TRAFFIC_WATCH},
 };
 use skein_master_state::{
+    ClusterState,
     seal::CopyPurpose,
     state::Service,
     storage::{
@@ -77,7 +80,30 @@ fn data_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     spec.kept_writes().filter(|mount| !matches!(mount.storage(), Storage::SystemPath))
 }
 
+/// If the stack has rejected this reference, the one that its deployments keep instead, and the reason.
+#[must_use]
+pub fn kept_image(state: &ClusterState, stack: &str, reference: &str) -> Option<(String, String)> {
+    let is_rejected = |one: &ImageUpdate| one.reference == reference && one.state == UpdateState::Rejected;
+    let tag =
+        state.volume_tasks().tags().find(|tag| tag.stack == stack && tag.updates.iter().any(is_rejected))?;
+    let latest = state.followers(tag).max_by_key(|one| one.user_revision)?;
+    let reason = format!(
+        "its new digest was rejected; to try it again, run skein image update {stack} {} --retry",
+        tag.tag
+    );
+    let is_unused = state.followers(tag).all(|one| one.spec.container.image != reference);
+    is_unused.then(|| (latest.spec.container.image.clone(), reason))
+}
+
 impl VolumePlanner {
+    /// Selects the nodes that look up a tag. Stacks share the result, so one whose nodes are down must not block the others.
+    #[must_use]
+    pub fn lookup_constraints(&self, tag: &FollowedTag) -> Vec<Constraint> {
+        let ready = || self.state.nodes().filter(|node| node.liveness == Liveness::Ready);
+        let mut all = self.state.followers(tag).map(|one| &one.spec.placement.constraints);
+        all.find(|own| ready().any(|node| node.satisfies(*own))).cloned().unwrap_or_default()
+    }
+
     /// A registry that has limited the rate is not queried for any tag until the backoff has passed.
     #[must_use]
     pub fn due_lookup(&self) -> Option<FollowedTag> {

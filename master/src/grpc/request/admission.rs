@@ -11,13 +11,19 @@ use skein_common::{
     cluster::NetworkMode,
     service::{ServiceNetworking, ServiceSpec},
 };
-use skein_master_state::ClusterState;
+use skein_master_state::{ClusterState, FeatureLevel};
 
 /// Adapts the spec to the cluster, and returns the settings that it cannot have. `state` must be current.
 pub fn admit(state: &ClusterState, caller: &Caller, spec: &mut Arc<ServiceSpec>) -> Violations {
     let mut found = Violations::default();
     if let Some(message) = denied_host_access(state, caller, spec) {
         found.add("spec.container.host_access", message);
+    }
+    // A file with a periodic `pull_policy` must remain deployable during an upgrade.
+    if state.level() < FeatureLevel::EIGHTH
+        && spec.image_updates.as_ref().is_some_and(|one| !one.is_automatic)
+    {
+        Arc::make_mut(spec).image_updates = None;
     }
     if !spec.networking.is_default() && state.network_mode() == NetworkMode::HostPorts {
         // The spec does not say whether an external network is internal.
@@ -69,4 +75,23 @@ fn denied_host_access(state: &ClusterState, caller: &Caller, spec: &ServiceSpec)
             added.join(", ")
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::service::ImageUpdatePolicy;
+    use skein_master_state::testing::{Cluster, spec};
+
+    use super::*;
+
+    #[test]
+    fn reports_of_new_digests_do_not_block_a_deployment_during_an_upgrade() {
+        let state = Cluster::new(1).state;
+        for is_automatic in [false, true] {
+            let image_updates = Some(Box::new(ImageUpdatePolicy::new(is_automatic)));
+            let mut spec = Arc::new(ServiceSpec { image_updates, ..spec("web") });
+            assert!(admit(&state, &Caller::Root, &mut spec).0.is_empty());
+            assert_eq!(spec.image_updates.is_some(), is_automatic);
+        }
+    }
 }

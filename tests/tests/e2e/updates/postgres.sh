@@ -44,11 +44,12 @@ the_rehearsal_rejects_the_new_version() {
 }
 production_is_untouched() { facts | diff ~/before - && sql 'UPDATE orders SET id = id + 1'; }
 a_later_up_keeps_the_old_version() { digest=$(<~/digest) && keeps_digest vault db; }
+a_lookup_of_every_tag_keeps_it_too() { cd ~/vault && prints 'digest was rejected' up --pull always && facts | diff ~/before -; }
 a_retry_fails_in_the_same_way() { fails 'rehearsal' skein image update vault --retry && facts | diff ~/before -; }
 
 check the_new_version_works_without_data
 check production_has_rows
 for name in the_rehearsal_rejects_the_new_version production_is_untouched a_later_up_keeps_the_old_version \
-    a_retry_fails_in_the_same_way; do
+    a_lookup_of_every_tag_keeps_it_too a_retry_fails_in_the_same_way; do
     check $name
 done

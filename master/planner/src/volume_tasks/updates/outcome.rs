@@ -3,12 +3,12 @@
 //! Invariant: a digest is rejected only on evidence from its containers, and the old image returns only if no data can
 //! have been migrated. The evidence of a rehearsal is deleted with its copy, so these transitions precede its steps.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     Revision,
     instance::{DesiredState, Instance, InstanceCause, InstancePhase},
-    service::{ServiceSpec, traffic::TRAFFIC_WATCH},
+    service::{FailureAction, RestartCondition, ServiceSpec, traffic::TRAFFIC_WATCH},
 };
 use skein_master_state::{
     state::Service,
@@ -34,6 +34,8 @@ use crate::{
 
 /// A service without a health check is ready immediately, and may exit only after its rollout.
 const MAX_EXITS: u32 = 3;
+/// A stop or a start erases the exits of a failed update, so only this time after it shows that the image works.
+const PROVEN_AFTER: Duration = Duration::from_mins(1);
 
 impl VolumePlanner {
     pub(in crate::volume_tasks) fn follow_updates(&self) -> Option<Transition> {
@@ -57,7 +59,9 @@ impl VolumePlanner {
         let works = || {
             state.deployments(&tag.stack).last().is_some_and(|latest| latest.is_good())
                 && running.iter().all(|one| {
-                    !(one.has_failed(state) || self.keeps_exiting(one)) && self.late_failure(one).is_none()
+                    !(one.is_stopped() || one.has_failed(state) || self.keeps_exiting(one))
+                        && one.updated_at + PROVEN_AFTER <= self.now
+                        && self.late_failure(one).is_none()
                 })
         };
         match (update.state, deployment) {
@@ -90,8 +94,13 @@ impl VolumePlanner {
         }
     }
 
+    /// One failure is enough if nothing restarts the service.
     fn keeps_exiting(&self, service: &Service) -> bool {
-        self.state.instances_of(service.id).any(|one| one.is_live() && consecutive_failures(one) >= MAX_EXITS)
+        let (state, may_stay_down) = (&*self.state, service.spec.restart.condition != RestartCondition::Any);
+        (may_stay_down && state.has_exited(service) && !state.has_completed(service))
+            || state
+                .instances_of(service.id)
+                .any(|one| one.is_live() && consecutive_failures(one) >= MAX_EXITS)
     }
 
     /// How the image of an update fails, apart from its rollout.
@@ -102,7 +111,7 @@ impl VolumePlanner {
         let cause = rollout
             .failed_traffic()
             .map(ToString::to_string)
-            .or(exits.then(|| "it keeps exiting".to_owned()));
+            .or(exits.then(|| "it does not keep running".to_owned()));
         Some(format!("{}: {}", service.spec.name, cause?))
     }
 
@@ -183,7 +192,8 @@ impl VolumePlanner {
             || (failed.any(has_evidence) && !self.has_failed_node(deployment))
     }
 
-    /// A server without volumes can migrate any database that it reaches, and a job or step exists to migrate one.
+    /// A server without volumes can migrate any database that it reaches, and a job or step exists to migrate one. Its
+    /// settings may name one outside the cluster, so only its user can tell that a rollback is safe.
     fn may_have_migrated(&self, deployment: &Deployment) -> bool {
         let state = &*self.state;
         let updated = deployment.declared().filter(|one| one.change != ServiceChange::Unchanged);
@@ -191,6 +201,7 @@ impl VolumePlanner {
             let (spec, networks) = (&service.spec, service.spec.networks());
             let is_task =
                 spec.mode.is_job() || state.has_completed_version(&spec.name) || state.has_completed(service);
+            let has_settings = !(spec.container.environment.is_empty() && spec.container.configs.is_empty());
             let is_reached = |other: &ServiceSpec| {
                 other.stack() == spec.stack()
                     || other.networks().keys().any(|name| networks.contains_key(name))
@@ -199,6 +210,7 @@ impl VolumePlanner {
                 .any(|one| one.node.is_some() || one.failures > 0)
                 && ((is_task && spec.schedule.is_none())
                     || !spec.pre_start.is_empty()
+                    || (has_settings && spec.update.failure_action != FailureAction::Rollback)
                     || state.services().any(|other| self.has_data(other) && is_reached(&other.spec)))
         })
     }
@@ -232,17 +244,18 @@ impl VolumePlanner {
                 self.record(effects)
             }
             Err(why) => {
-                // The stack is stopped first, so that neither version runs on the other's data.
-                let (back, compose) = (
-                    format!("skein stack rollback {stack} --to {before}"),
-                    format!("skein compose -p {stack}"),
-                );
-                let commands = update.backup_at.map_or_else(
-                    || back.clone(),
-                    |at| format!("{compose} stop && {back} && skein volume restore {stack} --at {at} && {compose} start"),
-                );
+                // The stack is stopped first, so that neither version runs on the other's data. `start` would read the
+                // files of whichever project is in the current directory.
+                let back = format!("skein stack rollback {stack} --to {before}");
+                let steps = match update.backup_at {
+                    Some(at) => format!(
+                        "run: skein compose -p {stack} stop && {back} && skein volume restore {stack} --at {at} && \
+                         skein compose --project-directory / -p {stack} start"
+                    ),
+                    None => format!("restore any data that it has changed, and run: {back}"),
+                };
                 let reason = format!(
-                    "it failed in production: {cause}; it was not rolled back, because {why}. To go back, run: {commands}"
+                    "it failed in production: {cause}; it was not rolled back, because {why}. To go back, {steps}"
                 );
                 self.record(vec![self.set_state(tag, update, Paused, &reason)])
             }

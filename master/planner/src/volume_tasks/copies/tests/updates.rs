@@ -1,7 +1,7 @@
 //! Examples of image updates, which rehearse on copies. The cluster simulator adds faults.
 
 use skein_common::service::{
-    FailureAction, IMAGE_LABEL, ImageUpdatePolicy,
+    FailureAction, IMAGE_LABEL, ImageUpdatePolicy, RestartCondition,
     traffic::{RequestTally, TrafficJudgment, TrafficVerdict},
 };
 use skein_master_state::{
@@ -17,7 +17,11 @@ use skein_master_state::{
 };
 
 use super::*;
-use crate::{deployments::rollback, testing::replicated, volume_tasks::updates::UpdateRequest};
+use crate::{
+    deployments::rollback,
+    testing::replicated,
+    volume_tasks::updates::{UpdateRequest, kept_image},
+};
 
 type Fault = fn(&mut Site, OperationId);
 
@@ -137,6 +141,8 @@ fn a_digest_that_fails_its_rehearsal_is_never_retried() {
     assert_eq!((site.update().state, site.web().generation), (Rejected, generation));
     assert!(site.update().reason.starts_with("the rehearsal failed: "), "{:?}", site.update());
     site.assert_no_copy();
+    let kept = |stack, digit| kept_image(&site.cluster.state, stack, &image(digit)).map(|(image, _)| image);
+    assert_eq!([kept("shop", 'b'), kept("shop", 'c'), kept("blog", 'b')], [Some(image('a')), None, None]);
     site.look_up('c');
     assert!(site.planner().due_update().is_some());
     site.look_up('b');
@@ -209,6 +215,61 @@ fn an_update_that_starts_to_crash_after_its_rollout_is_rolled_back() {
     let next = site.lead().unwrap();
     site.commit(next);
     assert_eq!((site.update().state, site.web().spec.container.image.clone()), (Rejected, image('a')));
+}
+
+#[test]
+fn an_update_that_exits_after_its_rollout_and_stays_down_is_rolled_back() {
+    let mut spec = web(|_| {});
+    spec.restart.condition = RestartCondition::None;
+    let mut site = Site::following(spec, false);
+    let id = site.start_update().unwrap();
+    site.finish(id);
+    let instance = site.cluster.live(site.web().id).remove(0).id;
+    site.cluster.report_exit(instance, InstancePhase::Failed, Some(1), "exited with code 1");
+    let next = site.lead().unwrap();
+    site.commit(next);
+    assert_eq!((site.update().state, site.web().spec.container.image.clone()), (Rejected, image('a')));
+}
+
+#[test]
+fn a_paused_update_keeps_its_commands_when_its_stack_is_stopped() {
+    let mut site = Site::following(web(|_| {}), true);
+    let id = site.start_update().unwrap();
+    site.finish(id);
+    let instance = site.cluster.live(site.web().id).remove(0).id;
+    for _ in 0..3 {
+        site.cluster.report_crash(instance, "exited with code 1", HOUR);
+    }
+    let next = site.lead().unwrap();
+    site.commit(next);
+    site.control(StackAction::Stop);
+    assert_eq!(site.update().state, Paused);
+}
+
+#[test]
+fn a_server_that_may_have_an_outside_database_is_rolled_back_only_on_request() {
+    for (action, expected) in
+        [(FailureAction::Pause, (Paused, image('b'))), (FailureAction::Rollback, (Rejected, image('a')))]
+    {
+        let mut spec = web(|_| {});
+        spec.container.environment.insert("DATABASE".to_owned(), "db.example.org".to_owned());
+        spec.update.failure_action = action;
+        let mut site = Site::following(spec, false);
+        let id = site.start_update().unwrap();
+        site.crash("shop_web");
+        site.finish(id);
+        assert_eq!((site.update().state, site.web().spec.container.image.clone()), expected);
+    }
+}
+
+#[test]
+fn any_node_looks_up_a_tag_if_none_meets_the_constraints() {
+    for (constraint, count) in [("node.hostname!=gone", 1), ("node.hostname==gone", 0)] {
+        let mut spec = web(|_| {});
+        spec.placement.constraints.push(constraint.parse().unwrap());
+        let site = Site::new(vec![spec]);
+        assert_eq!(site.planner().lookup_constraints(&site.tag()).len(), count);
+    }
 }
 
 #[test]
