@@ -34,6 +34,11 @@ impl MachineState {
     pub fn master_is_silent(&self) -> bool {
         self.master.is_some() && self.cluster.is_empty()
     }
+
+    /// A master that runs without responding may only be slow. If the cluster is silent too, no quorum can be lost.
+    pub fn master_may_vote(&self, cluster_responds: bool) -> bool {
+        !self.cluster.is_empty() || self.master_runs && cluster_responds
+    }
 }
 
 #[derive(Default)]
@@ -69,7 +74,10 @@ impl ClusterView {
         let level = known.find(|level| level.number() == self.status.level);
         let needed = level.map_or(self.status.version.as_str(), |level| level.version());
         let problem = failed!("the cluster has enabled the features of {needed}, so it cannot run {version}");
-        (release(version) >= release(needed)).then_some(()).ok_or(problem)
+        // Only a build between two releases has features beyond its version. An untagged release also has the suffix.
+        let is_ahead = version.contains("+git") && release(&self.status.version) < release(needed);
+        let offered = release(version).map(|(major, minor)| (major, minor + u32::from(is_ahead)));
+        (offered >= release(needed)).then_some(()).ok_or(problem)
     }
 
     /// With fewer than three voters, every restart costs the quorum, so all others must be present.
@@ -148,10 +156,10 @@ pub fn to_revert(machines: &[&MachineState], failed: usize, build: &str) -> Vec<
     [failed].into_iter().chain((0..machines.len()).rev().filter(has_build).filter(may_go)).collect()
 }
 
-/// Returns the major and minor version. A build from a later commit may have the features of the next release.
+/// Returns the major and minor version.
 fn release(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.split('.').map(str::parse::<u32>);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()? + u32::from(version.contains("+git"))))
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
 #[cfg(test)]

@@ -59,12 +59,10 @@ impl<'a> Machine<'a> {
     pub async fn install(&self, (file, package): &Package, unlock_key: &str) -> Result<()> {
         let (now, mut before, mut steady) = (self.query().await?, ClusterView::default(), Duration::ZERO);
         if now.build != package.build {
-            if self.state.master.is_none() || now.master_runs {
-                before = self.may_restart().await?;
-            } else if let Ok(Ok(view)) = timeout(QUORUM_WITHIN, self.observe()).await {
-                // Replacing a master that is down costs no vote, and the cluster may not respond without it.
-                before = view;
-            }
+            // The cluster may not respond until this master is replaced.
+            let view = timeout(QUORUM_WITHIN, self.observe()).await.ok().and_then(Result::ok);
+            let needs_check = self.state.master.is_none() || now.master_may_vote(view.is_some());
+            before = if needs_check { self.may_restart().await? } else { view.unwrap_or_default() };
             before.check_level(&package.version)?;
             if let Some(successor) = before.successor(&self.state) {
                 self.host.progress("transferring the leadership");

@@ -102,6 +102,14 @@ fn a_master_that_responds_must_also_take_part() {
 }
 
 #[test]
+fn the_only_master_can_be_replaced_although_it_runs_without_responding() {
+    let hung = MachineState { cluster: String::new(), ..server("a") };
+    assert!(!hung.master_may_vote(false) && hung.master_may_vote(true));
+    assert!(!MachineState { master_runs: false, ..hung }.master_may_vote(true));
+    assert!(server("a").master_may_vote(false));
+}
+
+#[test]
 fn only_a_leader_with_followers_has_a_successor() {
     assert_eq!(cluster("a").successor(&server("a")), None);
     assert_eq!(cluster("abc").successor(&server("b")), None);
@@ -162,7 +170,12 @@ fn the_previous_release_is_safe_until_the_level_has_risen() {
     assert!(accepts(floor.number(), &previous) && !accepts(floor.number(), "0.6.9"));
     assert!(!accepts(newest.number(), &previous) && !accepts(newest.number(), "unknown"));
     assert!(accepts(newest.number(), &next) && accepts(newest.number(), "0.100.0"));
-    assert!(accepts(newest.number(), &format!("{previous}+git20270101000000.abc")));
+    let untagged = format!("{previous}+git20270101000000.abc");
+    assert!(!accepts(newest.number(), &untagged));
+    let status =
+        GetStatusResponse { level: newest.number(), version: previous.clone(), ..Default::default() };
+    let unreleased = ClusterView { status, ..ClusterView::default() };
+    assert!(unreleased.check_level(&untagged).is_ok() && unreleased.check_level(&previous).is_err());
     // A level that this CLI does not know requires the masters' own release.
     assert!(accepts(99, "0.20.0") && !accepts(99, "0.19.0"));
     assert!(ClusterView::default().check_level(&previous).is_ok());
