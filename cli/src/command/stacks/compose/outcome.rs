@@ -11,7 +11,9 @@ use skein_output::{
     service::{name, state},
     text::printable,
 };
-use skein_proto::v1::{DeployedChange, DeployedService, Deployment, Desired, Instance, RunState, Service};
+use skein_proto::v1::{
+    DeployedChange, DeployedService, Deployment, Desired, Instance, Phase, RunState, Service,
+};
 use tokio::time::sleep;
 
 use super::{deploy::find, ps};
@@ -130,6 +132,9 @@ async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Res
             let found = current
                 .find_map(|one| Some((one, problem(spec, one, is_needed, with_starts && is_recent(one))?)));
             let Some((one, problem)) = found else { continue };
+            if is_loading_dump(app, one).await? {
+                continue;
+            }
             progress::print_log_tail(app, service, LOG_LINES).await;
             let (role, obstacle) = match is_needed {
                 true => ("the dependency ", UnmetGoalReason::DependencyFailed),
@@ -144,6 +149,18 @@ async fn watch_containers(app: &App, stack: &Stack, started: &Deployment) -> Res
             ));
         }
     }
+}
+
+/// A database that passes its check counts as unhealthy until it has loaded its dump. That may have happened since it
+/// was listed.
+async fn is_loading_dump(app: &App, one: &Instance) -> Result<bool> {
+    if instance::phase(one) != Phase::Ready {
+        return Ok(false);
+    }
+    let tasks = app.api.volume_tasks().await?;
+    let restores = tasks.iter().filter(|task| task.kind == "restore" && task.target == one.name);
+    let latest = restores.max_by_key(|task| task.created_at.map(|at| (at.seconds, at.nanos)));
+    Ok(latest.is_some_and(|task| !matches!(&*task.state, "failed" | "canceled")))
 }
 
 async fn fails_on_unhealthy_dependency(app: &App) -> Result<bool> {
