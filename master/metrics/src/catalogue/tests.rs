@@ -493,11 +493,12 @@ fn drilled(cluster: &mut Cluster, restore_time: Option<Duration>) {
 /// Makes the service of [`drilled`] follow a tag that has moved.
 fn updated(cluster: &mut Cluster, state: UpdateState) {
     let service = cluster.state.service_by_name("shop_db").unwrap().clone();
-    let mut spec = testing::with_image(Arc::unwrap_or_clone(service.spec.clone()), "db:1@sha256:a");
+    let image = |digit: &str| format!("db:1@sha256:{}", digit.repeat(64));
+    let mut spec = testing::with_image(Arc::unwrap_or_clone(service.spec.clone()), &image("a"));
     spec.labels.insert(skein_common::service::IMAGE_LABEL.to_owned(), "db:1".to_owned());
     spec.image_updates = Some(Box::new(skein_common::service::ImageUpdatePolicy::new(false)));
     cluster.update(service.id, spec);
-    let (stack, tag, latest) = ("shop".to_owned(), "db:1".to_owned(), "db:1@sha256:b".to_owned());
+    let (stack, tag, latest) = ("shop".to_owned(), "db:1".to_owned(), image("b"));
     let (reference, reason) = (latest.clone(), "to go back, run this".to_owned());
     let updates = vec![ImageUpdate { reference, state, reason, ..ImageUpdate::default() }];
     let effects = vec![VolumeEffect::Followed(Arc::new(FollowedTag {

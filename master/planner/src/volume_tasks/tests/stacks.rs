@@ -217,7 +217,9 @@ fn simulate_restore(seed: u64) -> (OperationState, bool) {
     let is_ready =
         |id: &ServiceId| leader.0.state.instances_of(*id).any(|one| one.is_live() && one.is_ready());
     let serves = services.iter().all(is_ready);
-    assert!(serves || operation(&leader).state() != OperationState::Succeeded, "seed {seed}");
+    // A cancellation ends the wait for the services.
+    let has_waited = operation(&leader).canceled.is_none();
+    assert!(serves || !has_waited || operation(&leader).state() != OperationState::Succeeded, "seed {seed}");
     leader.0.settle();
     let (outcome, contents) = (operation(&leader).state(), BTreeSet::from_iter(data.into_values()));
     assert!(outcome != OperationState::Succeeded || contents == [Content::Restored].into(), "seed {seed}");

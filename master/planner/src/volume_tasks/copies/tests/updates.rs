@@ -49,7 +49,8 @@ impl Site {
     /// The tag has just moved to `b`.
     fn following(web: ServiceSpec, has_data: bool) -> Self {
         let mut site = Self::new(if has_data { shop() } else { vec![web.clone()] });
-        site.cluster.accept(CommandKind::DeployStack(Arc::new(deployment(vec![web]))));
+        let deploy = DeployStack { id_seed: site.cluster.bits(), ..deployment(vec![web]) };
+        site.cluster.accept(CommandKind::DeployStack(Arc::new(deploy)));
         site.run_until(|_| false);
         site.look_up('b');
         site
