@@ -10,7 +10,7 @@ use skein_common::{
     service::ServiceSpec,
 };
 use skein_master_planner::orchestrator::readiness::readiness;
-use skein_master_state::state::Service;
+use skein_master_state::{state::Service, storage::volume_tasks::TaskStep};
 
 use super::interruptions::is_singleton;
 use crate::{
@@ -141,12 +141,12 @@ impl SimCluster {
     /// An instance that waits for nothing but a node, although one has room.
     fn forgotten_instance(&self, service: &Service) -> Option<String> {
         let state = &self.raft.state;
-        // A new replica would mount the volume that another one is stopped for.
+        // A new replica would mount the volume that a restore is writing.
         let awaits_shared_volume = |one: &Instance| {
-            let mut stopped = state.volumes().stopped_slots();
+            let mut writing = state.volume_tasks().active().filter(|task| task.step == TaskStep::Writing);
             service.spec.has_local_volumes()
                 && state.volumes().data_node(service.id, one.slot).is_none()
-                && stopped.any(|(id, _, cause)| id == service.id && cause.is_under_way())
+                && writing.any(|task| task.work.replica().is_some_and(|(id, _)| id == service.id))
         };
         let is_due = |one: &&Arc<Instance>| {
             let mut others = state.instances_of(service.id).filter(|other| {
