@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fs::File, io, os::unix::fs::MetadataExt as _, p
 use rustix::fs::{StatVfs, fstatvfs, statvfs};
 
 const MIB: u64 = 1 << 20;
-const SPARE_BYTES: u64 = 256 * MIB;
+pub(crate) const SPARE_BYTES: u64 = 256 * MIB;
 
 /// Returns the free space, and how much of it must remain.
 fn free_and_spare(disk: &StatVfs) -> (u64, u64) {

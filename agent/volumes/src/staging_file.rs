@@ -21,6 +21,7 @@ use skein_volumes_protocol::STAGING_REMEDY;
 
 use crate::{
     block_hashes::BlockHashes,
+    disk_space::SPARE_BYTES,
     holes::{FileSlice, disk_usage},
 };
 
@@ -92,7 +93,8 @@ impl StagingFile {
             None => (self.allocate(size)?, BlockHashes::default()),
         };
         let write = |offset, block: &[u8]| {
-            if disk_usage(&self.file.metadata()?) + block.len() as u64 > self.limit {
+            let used = disk_usage(&self.file.metadata()?) + block.len() as u64;
+            if !may_use(used, self.limit, free_space(&self.file)?) {
                 return Err(io::Error::other(format!(
                     "it needs over half of the free space: {STAGING_REMEDY}"
                 )));
@@ -138,8 +140,18 @@ impl StagingFile {
 fn unnamed_file(directory: &Path) -> io::Result<(File, u64)> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR)?);
-    let disk = rustix::fs::fstatvfs(&file)?;
-    Ok((file, disk.f_bavail * disk.f_frsize / 2))
+    let limit = free_space(&file)? / 2;
+    Ok((file, limit))
+}
+
+fn free_space(file: &File) -> io::Result<u64> {
+    let disk = rustix::fs::fstatvfs(file)?;
+    Ok(disk.f_bavail * disk.f_frsize)
+}
+
+/// The backups of a stack run concurrently, and their limits together can exceed the disk.
+fn may_use(bytes: u64, limit: u64, free: u64) -> bool {
+    bytes <= limit && bytes.min(SPARE_BYTES) <= free
 }
 
 #[cfg(test)]
@@ -147,6 +159,17 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn concurrent_copies_leave_space_on_their_disk() {
+        let (mut free, mut used) = (3000 * MIB, [0; 3]);
+        let limit = free / 2;
+        while let Some(next) = used.iter_mut().find(|own| may_use(**own + MIB, limit, free)) {
+            (*next, free) = (*next + MIB, free - MIB);
+        }
+        assert_eq!(used[0], limit);
+        assert!(free >= SPARE_BYTES / 4, "{free}");
+    }
 
     #[test]
     fn the_disk_limit_applies_before_and_during_the_copy_but_not_to_holes() {
