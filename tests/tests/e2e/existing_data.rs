@@ -28,6 +28,8 @@ pub async fn rejects(machine: &Machine, script: &str, expected: &str) -> Result<
 pub async fn a_project_follows_its_volume_and_never_shares_it_with_docker_compose() -> Result<()> {
     let cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
     cluster.log_in("ann", &["--role", "deployer", "--stack", "shop"]).await?;
+    // A scheduled backup before the change of the volume would make the next one fail, as it should.
+    cluster.skein(&["backup", "disable"]).await?;
     let server = &cluster.agents[1].machine;
     // The project's name comes from a link, and its variables from the .env that selects the file.
     server.run("mkdir -p app/r1 && ln -s r1 app/shop").await?;
