@@ -58,6 +58,14 @@ async fn back_up_volumes(restore: &mut ManualPage, master: &Machine) -> Result<(
     restore.replace("2026-01-31T12:00:00Z", text("createdAt")?);
     restore.follow("Restore", master).await?;
     reads(master, "one").await?;
+    write(master, "three").await?;
+    master.run("skein stack deploy -c compose.yaml staging").await?;
+    let project = restore.next("Restore a project")?.replace("2h ", &format!("{} ", text("createdAt")?));
+    project.replace("skein compose", "COMPOSE_PROJECT_NAME=shop skein compose").run(master).await?;
+    reads(master, "one").await?;
+    let copied = master.run("skein exec staging_db.1 -- /skein-sample cat /data/note").await?;
+    ensure!(copied == "one", "{copied}");
+    master.run("skein stack rm staging").await?;
     page.follow("Copy a volume", master).await?;
     reads(master, "one").await?;
     page.finish()
