@@ -21,7 +21,8 @@ volumes:
 const IN_VOLUME: &str = "cd /var/lib/docker/volumes/shop_data/_data";
 const SMALL: &str = "head -c 3000 /dev/urandom >rows";
 const SPARSE: &str = "date +%N >map; truncate -s 200G map; date +%N >>map";
-const MANY: &str = "rm -f map; test -e 1 || seq 100000 | xargs touch";
+/// The machine's own disk has too few inodes.
+const MANY: &str = "test -e 1 && exit; mount -t tmpfs many .; cd \"$PWD\"; seq 100000 | xargs touch";
 const BACKUP: &str = "skein volume backup shop_app";
 const RESTORE: &str = "skein volume restore shop_app.1";
 /// A prune and the second copy may follow a backup.
