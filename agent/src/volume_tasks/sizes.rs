@@ -39,15 +39,15 @@ static LARGE: Mutex<BTreeMap<Content, Followed>> = Mutex::new(BTreeMap::new());
 static MEASURED: Condvar = Condvar::new();
 
 /// `None` = it is unreadable, or its first measurement outlasts the deadline. Blocks.
-pub(super) fn size(folder: &Path, deadline: Instant) -> Option<u64> {
-    if let Some(bytes) = measure(folder, SMALL).ok()? {
+pub(super) fn size(root: &Path, deadline: Instant) -> Option<u64> {
+    if let Some(bytes) = measure(root, SMALL).ok()? {
         return Some(bytes);
     }
     // An open directory would keep a replicated volume from being unmounted. Its device reports the usage.
-    if paths::split(&folder.to_string_lossy()).is_some() {
+    if paths::split(&root.to_string_lossy()).is_some() {
         return None;
     }
-    let (content, mut large) = (content(folder)?, LARGE.lock());
+    let (content, mut large) = (content(root)?, LARGE.lock());
     if let Some((_, wake)) = large.get(&content) {
         // If the channel is full, a measurement is already due.
         let _ = wake.try_send(());
@@ -60,8 +60,8 @@ pub(super) fn size(folder: &Path, deadline: Instant) -> Option<u64> {
     large.get(&content)?.0
 }
 
-fn content(folder: &Path) -> Option<Content> {
-    Some((folder.to_owned(), folder.symlink_metadata().ok()?.ino()))
+fn content(root: &Path) -> Option<Content> {
+    Some((root.to_owned(), root.symlink_metadata().ok()?.ino()))
 }
 
 fn follow(own: &Content, woken: &Receiver<()>) {
@@ -78,11 +78,11 @@ fn follow(own: &Content, woken: &Receiver<()>) {
 }
 
 /// Counts a file with several names once. `None` = there are more entries than `most`.
-fn measure(folder: &Path, most: usize) -> io::Result<Option<u64>> {
-    if let Some(file) = Some(folder.symlink_metadata()?).filter(|found| !found.is_dir()) {
+fn measure(root: &Path, most: usize) -> io::Result<Option<u64>> {
+    if let Some(file) = Some(root.symlink_metadata()?).filter(|found| !found.is_dir()) {
         return Ok(Some(file.blocks() * BLOCK));
     }
-    let (mut total, mut count, mut linked, mut pending) = (0, 0, HashSet::new(), vec![folder.to_owned()]);
+    let (mut total, mut count, mut linked, mut pending) = (0, 0, HashSet::new(), vec![root.to_owned()]);
     while let Some(directory) = pending.pop() {
         for entry in if_present(fs::read_dir(directory))?.into_iter().flatten() {
             count += 1;
@@ -106,16 +106,16 @@ mod tests {
 
     #[test]
     fn the_first_listing_has_the_size_of_a_large_volume_and_links_count_once() {
-        let directory = tempfile::tempdir().unwrap();
-        let (folder, file) = (directory.path(), directory.path().join("file"));
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, file) = (temporary.path(), temporary.path().join("file"));
         fs::write(&file, "data").unwrap();
-        let link = |number: usize| fs::hard_link(&file, folder.join(number.to_string())).unwrap();
+        let link = |number: usize| fs::hard_link(&file, root.join(number.to_string())).unwrap();
         (1..SMALL).for_each(link);
         let expected = Some(file.metadata().unwrap().blocks() * BLOCK);
-        assert_eq!(size(folder, Instant::now()), expected);
+        assert_eq!(size(root, Instant::now()), expected);
         link(SMALL);
-        assert_eq!(size(folder, Instant::now() + Duration::from_mins(1)), expected);
-        fs::write(folder.join("new"), "data").unwrap();
-        assert!(size(folder, Instant::now()).is_some());
+        assert_eq!(size(root, Instant::now() + Duration::from_mins(1)), expected);
+        fs::write(root.join("new"), "data").unwrap();
+        assert!(size(root, Instant::now()).is_some());
     }
 }
