@@ -202,6 +202,9 @@ impl VolumePlanner {
             let is_task =
                 spec.mode.is_job() || state.has_completed_version(&spec.name) || state.has_completed(service);
             let has_settings = !(spec.container.environment.is_empty() && spec.container.configs.is_empty());
+            // High availability implies this action, so it is not the user's word about migrations.
+            let may_roll_back =
+                spec.update.failure_action == FailureAction::Rollback && !spec.is_highly_available();
             let is_reached = |other: &ServiceSpec| {
                 other.stack() == spec.stack()
                     || other.networks().keys().any(|name| networks.contains_key(name))
@@ -210,7 +213,7 @@ impl VolumePlanner {
                 .any(|one| one.node.is_some() || one.failures > 0)
                 && ((is_task && spec.schedule.is_none())
                     || !spec.pre_start.is_empty()
-                    || (has_settings && spec.update.failure_action != FailureAction::Rollback)
+                    || (has_settings && !may_roll_back)
                     || state.services().any(|other| self.has_data(other) && is_reached(&other.spec)))
         })
     }

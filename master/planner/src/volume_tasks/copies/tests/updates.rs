@@ -249,10 +249,15 @@ fn a_paused_update_keeps_its_commands_when_its_stack_is_stopped() {
 
 #[test]
 fn a_server_that_may_have_an_outside_database_is_rolled_back_only_on_request() {
-    for (action, expected) in
-        [(FailureAction::Pause, (Paused, image('b'))), (FailureAction::Rollback, (Rejected, image('a')))]
-    {
+    for (action, is_highly_available, expected) in [
+        (FailureAction::Pause, false, (Paused, image('b'))),
+        (FailureAction::Rollback, false, (Rejected, image('a'))),
+        (FailureAction::Rollback, true, (Paused, image('b'))),
+    ] {
         let mut spec = web(|_| {});
+        if is_highly_available {
+            spec.availability = skein_common::service::ServiceAvailability::High;
+        }
         spec.container.environment.insert("DATABASE".to_owned(), "db.example.org".to_owned());
         spec.update.failure_action = action;
         let mut site = Site::following(spec, false);
